@@ -33,7 +33,8 @@ const CONDITIONS: Readonly<Record<Kind, string>> = {
 };
 
 const CAUSES: Readonly<Record<Kind, string>> = {
-  "one-way": "The members are running. The usual cause is a firewall rule or a route.",
+  "one-way":
+    "The members are running. The usual cause is a firewall rule, a route or an MTU mismatch.",
   down: "The members are running. The usual cause is a firewall rule, a route or DNS.",
   lossy:
     "Probes are sent once a second. The members were running normally during these delays, so the cause is the network.",
