@@ -112,6 +112,17 @@ test("a member that lags, or that responds but has no leader, is a problem", () 
   assert.equal(faultTolerance, 0);
 });
 
+test("a member that is not replicating does not count toward fault tolerance", () => {
+  const report = TestCluster.started({ size: 3, status: true }).report(1);
+  const follower = report.members.find(({ role }) => role === "follower")!;
+  const { stalls } = follower.report!;
+  for (const stall of [{ applyMs: 30_000 }, { commitMs: 30_000 }]) {
+    follower.report!.stalls = { ...stalls!, ...stall };
+    const observation = { uptimeMs: DAY_MS, alarms: [], leaderChanges: 0, heartbeatMs: 100 };
+    assert.equal(evaluateCluster({ ...report, ...observation }).faultTolerance, 0);
+  }
+});
+
 test("entries that are committed after a probe do not count as lag", () => {
   const cluster = TestCluster.started({ size: 3, status: true });
   cluster.report(1);

@@ -55,6 +55,7 @@ import {
 } from "./observation.ts";
 import { explainSymptoms, isHostFault } from "./root-causes.ts";
 import { peerPortProblems } from "./security-problems.ts";
+import { isStall } from "./stall-monitor.ts";
 import { findSymptoms } from "./symptoms.ts";
 
 type CauseCheck = (cluster: Cluster) => Problem[];
@@ -116,8 +117,11 @@ export function evaluateCluster(
   const quorum = quorumOf(voters.length);
   const hasQuorum = leaderId !== 0n && voters.filter(isConnected).length >= quorum;
   const dependable = voters.filter(
-    ({ reachable, status }) =>
+    ({ reachable, status, report }) =>
       reachable &&
+      // A member can answer heartbeats and probes although log entries do not reach it.
+      !isStall(report?.stalls?.applyMs ?? 0) &&
+      !isStall(report?.stalls?.commitMs ?? 0) &&
       !["no leader", "quarantined", "stalled", "diverged", "needs snapshot"].includes(status),
   );
   const cluster: Cluster = {
