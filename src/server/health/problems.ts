@@ -211,13 +211,12 @@ function quorumProblems(cluster: Cluster): Problem[] {
       }),
     ];
   }
-  const othersNote = missing.length >= quorum ? `; ${namesOf(missing)} may still be serving` : "";
   const isTlsFailure = missing.some(hasTlsError);
   return [
     newProblem("no-quorum", {
       severity: "CRITICAL",
       memberId,
-      summary: `${reporter} cannot reach a quorum${isTlsFailure ? " because TLS handshakes are failing" : ""}${othersNote}`,
+      summary: `${reporter} cannot reach a quorum${isTlsFailure ? " because TLS handshakes are failing" : ""}`,
       details: [observed, `${reporter} cannot serve writes or linearizable reads.`],
       checks,
       // The runbook for quorum loss ends in a forced recovery, which a certificate problem never

@@ -368,13 +368,21 @@ function refineNoQuorum(
   reports: readonly HealthReport[],
   failed: readonly FailedEndpoint[],
 ): Problem {
-  // If TLS is the cause, the existing problem already has the most useful advice.
-  if (problem.code !== "no-quorum" || problem.runbook === "certificates") return problem;
+  if (problem.code !== "no-quorum") return problem;
   const best = reports[0]!;
   const voters = best.members.filter(({ role }) => role !== "learner");
   const votersWithoutReport = voters.filter(
     ({ id }) => !reports.some(({ reporterId }) => reporterId === id),
   );
+  const names = votersWithoutReport.map(displayName);
+  const mayBeServing =
+    votersWithoutReport.length > voters.length / 2 &&
+    !failed.some(({ failure }) => failure.kind === "connection");
+  const servingNote = mayBeServing ? `; ${listOf(names)} may still be serving` : "";
+  // If TLS is the cause, the existing problem already has the most useful advice.
+  if (problem.runbook === "certificates") {
+    return { ...problem, summary: problem.summary + servingNote };
+  }
   if (votersWithoutReport.length < voters.length / 2) {
     return {
       ...problem,
@@ -397,12 +405,11 @@ function refineNoQuorum(
       ({ endpoint, failure }) =>
         failure.kind === "connection" && memberAt(best, endpoint) === member,
     );
-  // The voters that sent no report are a majority, so they could have a quorum of their own. Change
-  // the summary only if this client also failed to connect to every one of them.
-  const names = votersWithoutReport.map(displayName);
+  // The voters that sent no report are a majority, so they could have a quorum of their own.
   if (!votersWithoutReport.every(failedToConnect)) {
     const detail = `If ${listOf(names)} are running behind a network partition, they may have a quorum of their own.`;
-    return { ...problem, details: [...problem.details, detail] };
+    const summary = problem.summary + servingNote;
+    return { ...problem, summary, details: [...problem.details, detail] };
   }
   return {
     ...problem,
