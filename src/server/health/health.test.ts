@@ -123,6 +123,21 @@ test("a member that is not replicating does not count toward fault tolerance", (
   }
 });
 
+test("failed requests are attributed to one member only if all members have reported", () => {
+  const report = TestCluster.started({ size: 3, status: true }).report(1);
+  const [m1, , m3] = report.members;
+  m1!.report!.requests = { reads: 0, failedReads: 0, writes: 20, failedWrites: 20 };
+  const isAttributed = (): boolean => {
+    const observation = { uptimeMs: DAY_MS, alarms: [], leaderChanges: 0, heartbeatMs: 100 };
+    const { problems } = evaluateCluster({ ...report, ...observation });
+    const { details } = problems.find(({ code }) => code === "failed-requests")!;
+    return details.includes("All of them were sent to m1.");
+  };
+  assert.equal(isAttributed(), true);
+  m3!.reachable = false;
+  assert.equal(isAttributed(), false);
+});
+
 test("entries that are committed after a probe do not count as lag", () => {
   const cluster = TestCluster.started({ size: 3, status: true });
   cluster.report(1);

@@ -112,7 +112,7 @@ function findingsOf({ reachable, report }: MemberHealth): Finding[] {
     }));
 }
 
-function requestSymptoms({ members }: Cluster): Problem[] {
+function requestSymptoms({ members, reporting }: Cluster): Problem[] {
   const totals = requestTotals(members);
   // Evaluated separately, because successful reads would hide that every write is failing.
   const kinds = [
@@ -130,7 +130,8 @@ function requestSymptoms({ members }: Cluster): Problem[] {
       summary: `${percentOf(failed, total)} of ${noun}s failed in the last minute`,
       details: [
         `${numberText(failed)} of ${countOf(total, noun)} timed out, ended with a server error or were rejected for lack of capacity.`,
-        ...(failing.length < members.length
+        // Nothing is known about the requests of a member that has not reported.
+        ...(reporting.length === members.length && failing.length < members.length
           ? [`All of them were sent to ${namesOf(failing)}.`]
           : []),
       ],
