@@ -212,6 +212,10 @@ function quorumProblems(cluster: Cluster): Problem[] {
     ];
   }
   const isTlsFailure = missing.some(hasTlsError);
+  // The runbook for quorum loss ends in a forced recovery, so it needs evidence that processes are
+  // gone. A member that times out may be paused or partitioned.
+  const stopped = missing.filter((voter) => hasProbeError(voter, "refused"));
+  const runbook = voters.length - stopped.length < quorum ? "quorum-loss" : "no-leader";
   return [
     newProblem("no-quorum", {
       severity: "CRITICAL",
@@ -219,9 +223,7 @@ function quorumProblems(cluster: Cluster): Problem[] {
       summary: `${reporter} cannot reach a quorum${isTlsFailure ? " because TLS handshakes are failing" : ""}`,
       details: [observed, `${reporter} cannot serve writes or linearizable reads.`],
       checks,
-      // The runbook for quorum loss ends in a forced recovery, which a certificate problem never
-      // warrants.
-      runbook: isTlsFailure ? "certificates" : "quorum-loss",
+      runbook: isTlsFailure ? "certificates" : runbook,
     }),
   ];
 }

@@ -416,7 +416,9 @@ function refineNoQuorum(
     summary: `${reporterName(best)} cannot reach a quorum, and this client cannot reach ${listOf(names, "or")}`,
     details: [
       ...problem.details,
-      `${listOf(names)} may be down, or still serving behind a network partition. Confirm that they are stopped before you use --force-new-cluster.`,
+      problem.runbook === "quorum-loss"
+        ? `${listOf(names)} may be down, or still serving behind a network partition. Confirm that they are stopped before you use --force-new-cluster.`
+        : `${listOf(names)} may be down, paused, or behind a network partition. Check their hosts, and run this command from another host.`,
     ],
     checks: [],
   };
