@@ -65,7 +65,7 @@ export class FairQueue<Item> {
 
   /** Removes and returns the oldest item of the owner with the most items. */
   evictOldest(): Item | undefined {
-    const [owner, queue] = this.#longest();
+    const [owner, queue] = this.longest();
     const [oldest] = queue;
     if (oldest !== undefined) this.delete(owner, oldest);
     return oldest;
@@ -76,7 +76,7 @@ export class FairQueue<Item> {
    * tied for the most items, the item is taken from that owner.
    */
   evictNewest(owner: string): Item | undefined {
-    const [longest, queue] = this.#longest();
+    const [longest, queue] = this.longest();
     const ownerQueue = this.#queues.get(owner);
     const isOwnerLongest = ownerQueue !== undefined && ownerQueue.size === queue.size;
     let newest: Item | undefined;
@@ -85,7 +85,8 @@ export class FairQueue<Item> {
     return newest;
   }
 
-  #longest(): readonly [string, ReadonlySet<Item>] {
+  /** Returns the owner with the most items, and those items. The owner is "" if there are none. */
+  longest(): readonly [string, ReadonlySet<Item>] {
     let longest: readonly [string, ReadonlySet<Item>] = ["", new Set()];
     for (const entry of this.#queues) if (entry[1].size > longest[1].size) longest = entry;
     return longest;

@@ -253,12 +253,16 @@ export class ClientPorts {
 
   /** Measures the process and its host for the health report. */
   processStats(): ProcessStats {
+    const [mostConnected] = this.#servers
+      .map((server) => server.mostConnected())
+      .sort((a, b) => b.count - a.count);
     return {
       cpuMs: processCpuMs(),
       longestStallMs: 1000 * stallMeter.longestSeconds,
       rssBytes: process.memoryUsage.rss(),
       connections: this.#servers.reduce((sum, server) => sum + server.connectionCount, 0),
       maxConnections: this.#limits().maxConnections,
+      mostConnectedAddress: mostConnected?.network ?? "",
       disks: this.#disks.poll(),
       certificates: this.#deps.security.expiry.inUse(),
       restartRisks: this.#restartRisks(),

@@ -180,6 +180,12 @@ export class ClientServer {
     return this.#sockets.size;
   }
 
+  /** Returns the client network that has the most connections. */
+  mostConnected(): { readonly network: string; readonly count: number } {
+    const [network, sockets] = this.#sockets.longest();
+    return { network, count: sockets.size };
+  }
+
   /** The budget for memory held on behalf of clients. */
   get budget(): SharedBudget {
     return this.#context.budget;

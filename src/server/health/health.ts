@@ -279,6 +279,7 @@ export class Health {
       trustedCas: stats?.trustedCas ?? [],
       peerPortAdmitsClients:
         stats?.peerPortAdmitsClients === true && this.#deps.state.authStore.isEnabled,
+      mostConnectedAddress: stats?.mostConnectedAddress ?? "",
       longestStallMs: this.#medianMs("longest_stall_us"),
       links: this.#deps.links.report(),
       starvedPercent: Math.floor(100 * this.#deps.starvation.starvedRatio),

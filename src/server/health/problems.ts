@@ -584,7 +584,7 @@ export const RESOURCE_ADVICE: Readonly<Record<string, ResourceAdvice>> = {
   connections: {
     impact:
       "When the limit is reached, the member closes connections, starting with the client address that has the most connections.",
-    checks: ["etcdctl top"],
+    checks: [],
     runbook: "runaway-client",
   },
 };
@@ -630,13 +630,19 @@ function resourceProblem(resource: Resource, member: MemberHealth | undefined): 
   const df = { disk: "df -h", inodes: "df -i" }[kind];
   // `withoutPaths` replaces a path with a description in parentheses.
   const path = scope.startsWith("(") ? "" : ` ${shellWord(scope)}`;
-  const diskCheck = df && member ? [onHost(df + path, member)] : [];
+  const command = kind === "connections" ? "ss -tn 'sport = :2379'" : df && df + path;
+  const hostCheck = command && member ? [onHost(command, member)] : [];
+  const details = [`Usage is ${usage}.`];
+  const address = member?.report?.mostConnectedAddress;
+  if (kind === "connections" && address) {
+    details.push(`The address with the most connections is ${printable(address)}.`);
+  }
   return newProblem(kind, {
     severity: resource.severity === "CRITICAL" ? "CRITICAL" : "WARNING",
     memberId: member?.id ?? 0n,
     summary,
-    details: [`Usage is ${usage}.`, ...(advice ? [advice.impact] : [])],
-    checks: [...diskCheck, ...(advice?.checks ?? [])],
+    details: [...details, ...(advice ? [advice.impact] : [])],
+    checks: [...hostCheck, ...(advice?.checks ?? [])],
     runbook: advice?.runbook,
   });
 }

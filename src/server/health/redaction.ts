@@ -154,6 +154,7 @@ const MEMBER_REPORT: Rules<MemberReport> = {
   recentRestarts: "public",
   recentCrashes: "public",
   stalls: "public",
+  mostConnectedAddress: adminsOnly(),
   lockedOutClients: (list, audience) => list.map((item) => applyRules(LOCKOUT, item, audience)),
   restartRisks: (list, audience) => list.map((item) => applyRules(RESTART_RISK, item, audience)),
 };

@@ -16,6 +16,8 @@ export interface ProcessStats {
   readonly rssBytes: number;
   readonly connections: number;
   readonly maxConnections: number;
+  /** The client address that has the most connections. */
+  readonly mostConnectedAddress?: string;
   /** Each file system that the member writes to, starting with the data directory's. */
   readonly disks: readonly DiskUsage[];
   readonly certificates: readonly CertificateInUse[];

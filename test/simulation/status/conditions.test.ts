@@ -519,7 +519,8 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
   "connections-nearly-exhausted": {
     description: "m1 has 950 of at most 1,000 connections.",
     status: "DEGRADED",
-    inject: (cluster) => void cluster.status.stats.set(1, { connections: 950 }),
+    inject: (cluster) =>
+      void cluster.status.stats.set(1, { connections: 950, mostConnectedAddress: "10.0.0.22" }),
   },
   "prefix-quota-full": {
     description: "A prefix has reached its key quota.",
