@@ -2,8 +2,8 @@
 // adjustments saves.
 //
 // 1. The heap may double between full collections, like Go's GOGC=100, and a small heap may grow by
-//    64 MiB. By default V8 collects after a few megabytes, and counts socket and file buffers as
-//    growth. Growth is capped at half of the free memory.
+//    64 MiB unless the member is idle. By default V8 collects after a few megabytes, and counts
+//    socket and file buffers as growth. Growth is capped at half of the free memory.
 // 2. Requests with large values allocate many buffers but few objects. Minor collections then
 //    become rare, so dead buffers pile up and trigger several full collections per second. While
 //    that happens, we request a minor collection for every 8 MiB of new buffers.

@@ -1,7 +1,8 @@
 // A buffer of received bytes that are not parsed yet. If the parser consumes all of a chunk from
 // the socket before the next one arrives, the chunk is never copied, and callers may keep views
 // into it. Only data that spans reads is copied, into a buffer that grows geometrically, so the
-// cost stays linear however small the packets are.
+// cost stays linear however small the packets are. A caller that reuses its read buffer must call
+// `detach` before the next read, and before it creates a view that it keeps.
 
 /** Extra capacity, because the last read of a large frame may include the start of the next. */
 const EXTRA_CAPACITY_BYTES = 64 * 1024;

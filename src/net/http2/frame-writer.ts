@@ -299,6 +299,7 @@ class PingAcks {
     this.releaseIfWindowMatters();
   }
 
+  /** Releases the held acknowledgment after `MAX_BYTES_PER_PROBE` of output. */
   releaseIfWindowMatters(): void {
     if (this.#sentBytes - this.#sentBytesAtLastAck >= MAX_BYTES_PER_PROBE) this.release();
   }

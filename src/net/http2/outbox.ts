@@ -12,10 +12,8 @@ import type { Clock } from "../../io/io.ts";
 import { SLICE_MS } from "../../io/job-queue.ts";
 
 /**
- * How long a PING acknowledgment may wait to share a write with a response. Clients send a ping
- * after each response that they receive. In a benchmark with 100 clients doing puts, separately
- * sent acknowledgments made up a quarter of all socket writes. Coalescing improves that benchmark
- * by 7% with 100 clients and by 15% with a single client.
+ * How long a PING acknowledgment may wait to share a write with a response that is being prepared.
+ * grpc-go's bandwidth probes are held for longer, by `PingAcks` in frame-writer.ts.
  */
 const ACK_FLUSH_DELAY_MS = 5;
 
