@@ -84,6 +84,24 @@ test("a user who has lost all access is locked out, despite logins and lease gra
   }
 });
 
+test("a user whose role has become read-only is locked out, although its reads succeed", () => {
+  const authMember = startMemberWithAuth();
+  const read = (): void =>
+    authMember.mustCall("ann", KV.Range, encodeRangeRequest({ key: bytes("a") }));
+  read();
+  authMember.permit("ann", PermissionType.READ, ["a", "b"]);
+  const retry = (): void => {
+    read();
+    assert.equal(authMember.put("ann", "a"), DENIED);
+  };
+  assert.deepEqual(lockedOutAfter(authMember, 10, retry), ["ann"]);
+  authMember.permit("ann", PermissionType.READWRITE, ["a", "b"]);
+  assert.deepEqual(
+    lockedOutAfter(authMember, 1, () => authMember.put("ann", "a")),
+    [],
+  );
+});
+
 test("a user who keeps some access, or never had any, is not locked out", () => {
   const authMember = startMemberWithAuth();
   authMember.addUser("bob", "bob-password", undefined, "root");

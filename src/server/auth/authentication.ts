@@ -162,8 +162,9 @@ export class Authentication implements AuthStoreListener {
   recordAuthorization({ username }: AuthInfo, field: number, result: Authorization): void {
     if (username === "" || !KEY_REQUESTS.has(field)) return;
     const { lockouts } = this.#deps;
-    if (result === null) lockouts.onPermitted(username);
-    else if (result === Errors.PermissionDenied) lockouts.onDenied(username, result.message);
+    const kind = field === RequestField.Range ? "read" : "write";
+    if (result === null) lockouts.onPermitted(username, kind);
+    else if (result === Errors.PermissionDenied) lockouts.onDenied(username, kind, result.message);
   }
 
   /**

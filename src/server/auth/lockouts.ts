@@ -7,7 +7,8 @@
 // last accepted before the member's restart is not detected.
 //
 // Likewise, a denied request counts only if this member has permitted a request of the same user,
-// but none since a permission was last revoked. A user who keeps some access is thus not reported.
+// but none since a permission was last revoked. Writes are tracked separately, because a role may
+// have become read-only. A user who can still write some keys is not reported.
 
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import { printable } from "../../base/printable.ts";
@@ -37,6 +38,8 @@ export interface Attempt {
   readonly identify: () => ClientSelector;
 }
 
+type RequestKind = "read" | "write";
+
 interface Rejections {
   readonly credential: Attempt["credential"] | "permissions";
   readonly client: ClientSelector;
@@ -56,8 +59,8 @@ export class Lockouts {
   readonly #rejected = new Map<string, Rejections>();
   /** The number of changes that may have reduced a user's permissions. */
   #revocations = 0;
-  /** By user, the value of `#revocations` at the user's last permitted request. */
-  readonly #permitted = new Map<string, number>();
+  /** By user, the values of `#revocations` at the user's last permitted request and write. */
+  readonly #permitted = new Map<string, Readonly<Record<RequestKind, number>>>();
 
   constructor(clock: Pick<Clock, "monotonicMs">) {
     this.#clock = clock;
@@ -86,19 +89,22 @@ export class Lockouts {
     this.#revocations++;
   }
 
-  /** Allocates only for a user's first request, and for the first one after a revocation. */
-  onPermitted(user: string): void {
-    if (this.#permitted.get(user) === this.#revocations) return;
+  /** Allocates only for a user's first request, and for the first ones after a revocation. */
+  onPermitted(user: string, kind: RequestKind): void {
+    const previous = this.#permitted.get(user);
+    const current = this.#revocations;
+    if (previous?.[kind] === current) return;
+    const write = kind === "write" ? current : (previous?.write ?? current);
     this.#permitted.delete(user);
-    this.#permitted.set(user, this.#revocations);
+    this.#permitted.set(user, { read: current, write });
     if (this.#permitted.size > MAX_CREDENTIALS) {
       this.#permitted.delete(this.#permitted.keys().next().value!);
     }
     this.#rejected.delete(denialKey(user));
   }
 
-  onDenied(user: string, error: string): void {
-    const revocations = this.#permitted.get(user);
+  onDenied(user: string, kind: RequestKind, error: string): void {
+    const revocations = this.#permitted.get(user)?.[kind];
     if (revocations === undefined || revocations === this.#revocations) return;
     // Permissions belong to the user, so all of the user's hosts are affected.
     const identify = (): ClientSelector => ({ user, certificateName: "", address: "", agent: "" });
