@@ -127,6 +127,7 @@ function serviceMethods(member: Member): [string, Method][] {
       leases: state.leases,
       leaseClock: member.leaseClock,
       leaseForwarding: member.leaseForwarding,
+      steadyClients: member.usage.steadyClients,
       nextLeaseId,
     }),
     ...lockMethods(lockBackend, locks),

@@ -12,3 +12,10 @@ export function maxOf(numbers: Iterable<number>, floor: number = Number.NEGATIVE
   for (const item of numbers) if (item > max) max = item;
   return max;
 }
+
+/** Returns the minimum of `numbers`, or Infinity if there are none. */
+export function minOf(numbers: Iterable<number>): number {
+  let min = Number.POSITIVE_INFINITY;
+  for (const item of numbers) if (item < min) min = item;
+  return min;
+}

@@ -33,6 +33,7 @@ const ALERT_TIMEOUT_MS = 20 * 60_000;
 const NOT_INJECTED = [
   "EtcdBackupLost",
   "EtcdClientLockedOut",
+  "EtcdClientsUnreachable",
   "EtcdClockSkew",
   "EtcdConfigDrift",
   "EtcdCpuStarvation",

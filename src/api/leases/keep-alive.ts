@@ -89,6 +89,7 @@ export class KeepAliveCall implements StreamHandler {
 
   onMessage(bytes: Uint8Array, start: number, end: number): void {
     const { id } = decodeLeaseKeepAliveRequest(bytes, start, end);
+    this.member.steadyClients.onRequest(this.call.clientInfo);
     const renewal = this.#unstarted.get(id) ?? new PipelinedRenewal(this, id);
     this.#queued.push(renewal);
     this.#pump();

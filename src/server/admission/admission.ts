@@ -41,6 +41,7 @@ import type { Proposals, Waiter } from "../replication/proposals.ts";
 import type { ReadBarrier } from "../replication/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import { type ClientTable, WriteKind } from "../usage/client-table.ts";
+import type { SteadyClients } from "../usage/steady-clients.ts";
 import { type ControlKeys, onlyDeletesControlKeys } from "./control-keys.ts";
 import { EffectReporter } from "./effect-reporter.ts";
 import { type EmptyLeaseLimit, tooManyEmptyLeases } from "./empty-lease-limit.ts";
@@ -154,6 +155,7 @@ interface AdmissionDeps {
     "propose" | "entryBytesOf" | "applyBacklog" | "uncommittedBytes"
   >;
   readonly clients: ClientTable;
+  readonly steadyClients: Pick<SteadyClients, "onRequest">;
   readonly rateLimiter: RateLimiter;
   readonly controlKeys: ControlKeys;
   readonly prefixQuotas: PrefixQuotas;
@@ -459,9 +461,10 @@ export class Admission implements InternalWriter {
   recordWrite(call: Caller, field: number, requestBytes: number): void {
     const kind = writeKindOf(field);
     if (kind === undefined) return;
-    const { auth, time, clients } = this.#deps;
+    const { auth, time, clients, steadyClients } = this.#deps;
     const { username } = auth.authInfoOf(call);
     clients.recordWrite(call.clientInfo, username, kind, requestBytes, time.nowMs);
+    steadyClients.onRequest(call.clientInfo);
   }
 
   recordRejectedWrite(call: Caller): void {

@@ -7,6 +7,7 @@ import { debtAllowanceBytes } from "../options.ts";
 import type { CachedTime } from "../replication/applier.ts";
 import type { ReplicationSubsystem } from "../replication/subsystem.ts";
 import type { ClientTable } from "../usage/client-table.ts";
+import type { SteadyClients } from "../usage/steady-clients.ts";
 import type { WatchScheduler } from "../watch-scheduler.ts";
 import { Admission, type Availability, maxUncommittedBytes } from "./admission.ts";
 import { BulkWindow } from "./bulk-window.ts";
@@ -42,6 +43,7 @@ interface AdmissionSubsystemDeps {
   readonly status: Availability;
   readonly time: CachedTime;
   readonly clients: ClientTable;
+  readonly steadyClients: SteadyClients;
   readonly watchScheduler: WatchScheduler;
   readonly processMemory: ProcessMemory | undefined;
   readonly compactionDebtBytes: () => number;
@@ -93,6 +95,7 @@ export function createAdmission(
     reads,
     proposals,
     clients: deps.clients,
+    steadyClients: deps.steadyClients,
     rateLimiter,
     prefixQuotas,
     spaceAlarm,

@@ -200,6 +200,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     status,
     time,
     clients: usage.clients,
+    steadyClients: usage.steadyClients,
     watchScheduler,
     processMemory: deps.memory,
     compactionDebtBytes: () => maintenance.compactor.measureDebt(),

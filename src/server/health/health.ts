@@ -106,7 +106,7 @@ export interface HealthSources {
   readonly integrity: Pick<IntegritySubsystem, "report" | "consistency">;
   readonly snapshots: Pick<SnapshotSubsystem, "report">;
   readonly maintenance: Pick<MaintenanceSubsystem, "report">;
-  readonly usage: Pick<UsageMonitor, "timeSeries" | "currentSizes" | "uptimeMs">;
+  readonly usage: Pick<UsageMonitor, "timeSeries" | "currentSizes" | "uptimeMs" | "steadyClients">;
   readonly events: Pick<EventLog, "timesOf" | "list">;
   readonly lockouts: Pick<Lockouts, "list">;
   readonly backups: BackupStatus | undefined;
@@ -274,6 +274,8 @@ export class Health {
       requests: this.#requestWindow.recent(this.#deps.metrics.requests.totals()),
       stalls: this.stalls(),
       lockedOutClients: this.#deps.lockouts.list(),
+      steadyClientIdleMs: this.#deps.usage.steadyClients.idleMs(),
+      lostClients: this.#deps.usage.steadyClients.lost(),
       restartRisks: this.restartRisks(stats),
       recentCrashes: this.recentCrashes(),
       trustedCas: stats?.trustedCas ?? [],

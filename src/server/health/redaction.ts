@@ -11,6 +11,7 @@ import type {
   BackupHealth,
   Certificate,
   LockedOutClient,
+  LostClients,
   MemberHealth,
   MemberReport,
   RestartRisk,
@@ -111,6 +112,8 @@ const LOCKOUT: Rules<LockedOutClient> = {
   idleMs: "public",
 };
 
+const LOST_CLIENTS: Rules<LostClients> = { addresses: () => [], idleMs: "public" };
+
 const RESTART_RISK: Rules<RestartRisk> = { kind: "public", error: ADMIN_ERROR };
 
 const MEMBER_REPORT: Rules<MemberReport> = {
@@ -156,6 +159,8 @@ const MEMBER_REPORT: Rules<MemberReport> = {
   stalls: "public",
   mostConnectedAddress: adminsOnly(),
   lockedOutClients: (list, audience) => list.map((item) => applyRules(LOCKOUT, item, audience)),
+  steadyClientIdleMs: "public",
+  lostClients: (lost, audience) => lost && applyRules(LOST_CLIENTS, lost, audience),
   restartRisks: (list, audience) => list.map((item) => applyRules(RESTART_RISK, item, audience)),
 };
 

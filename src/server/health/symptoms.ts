@@ -7,13 +7,15 @@
 //   a member is not serving               stall-monitor.ts, the status poll
 //   requests are failing                  wire/request-outcomes.ts
 //   a client is locked out                auth/lockouts.ts
+//   the applications are unreachable      usage/steady-clients.ts
 //   a member would not survive a restart  the daemon, from its TLS files and flags
 //
 // A rule here states only what was measured. root-causes.ts adds what is known about the cause.
 
 import { shortDurationText } from "../../base/duration-text.ts";
-import { countOf, numberText, percentOf } from "../../base/english.ts";
+import { countOf, listOf, numberText, percentOf } from "../../base/english.ts";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
+import { minOf } from "../../base/lists.ts";
 import { printable } from "../../base/printable.ts";
 import type {
   LockedOutClient,
@@ -34,6 +36,7 @@ export function findSymptoms(cluster: Cluster): Problem[] {
     ...(writes.length > 0 ? [] : memberSymptoms(cluster)),
     ...requestSymptoms(cluster),
     ...lockoutSymptoms(cluster),
+    ...lostClientSymptoms(cluster),
     ...restartSymptoms(cluster),
   ];
 }
@@ -149,7 +152,7 @@ function lockoutSymptoms({ reporting }: Cluster): Problem[] {
     const [{ lockout }] = group;
     const members = [...new Set(group.map(({ member }) => member))];
     const rejections = group.reduce((sum, entry) => sum + entry.lockout.rejections, 0);
-    const idleMs = group.reduce((min, entry) => Math.min(min, entry.lockout.idleMs), Infinity);
+    const idleMs = minOf(group.map((entry) => entry.lockout.idleMs));
     return newProblem("client-locked-out", {
       severity: "WARNING",
       summary: lockoutSummary(lockout),
@@ -167,6 +170,33 @@ function lockoutSummary({ client, credential }: LockedOutClient): string {
   const reason =
     credential === "permissions" ? "its requests are denied" : `its ${credential} is rejected`;
   return printable(`${name} is locked out, because ${reason}`);
+}
+
+function lostClientSymptoms({ members, reporting }: Cluster): Problem[] {
+  // The clients may have moved to a member that has not reported.
+  if (reporting.length < members.length) return [];
+  const lost = reporting.flatMap(({ report }) => report.lostClients ?? []);
+  if (lost.length === 0) return [];
+  const idleMs = minOf(
+    reporting.map(({ report }) => report.steadyClientIdleMs).filter((ms) => ms >= 0),
+  );
+  const lostMs = minOf(lost.map((hosts) => hosts.idleMs));
+  const graceMs = 1000 * THRESHOLDS.clientSilenceSeconds;
+  if (idleMs < graceMs || lostMs - idleMs >= graceMs) return [];
+  const addresses = [...new Set(lost.flatMap((hosts) => hosts.addresses))].sort();
+  const origin = addresses.length > 0 ? ` from ${listOf(addresses)}` : "";
+  return [
+    newProblem("clients-unreachable", {
+      severity: "WARNING",
+      summary: "the applications have stopped reaching the cluster",
+      details: [
+        `Their connections${origin} timed out, and no application has written or renewed a lease for ${shortDurationText(idleMs)}.`,
+        "Either their hosts are down, or their packets to the client port are being dropped.",
+      ],
+      checks: ["etcdctl endpoint health    # on an application's host, with its endpoints"],
+      runbook: "locked-out-client",
+    }),
+  ];
 }
 
 function restartSymptoms({ reporting }: Cluster): Problem[] {

@@ -61,7 +61,7 @@ export function truncateName(text: string): string {
 }
 
 /** Returns an address without its port. */
-function hostOf(remoteAddress: string): string {
+export function hostOf(remoteAddress: string): string {
   return remoteAddress.slice(0, hostLength(remoteAddress));
 }
 

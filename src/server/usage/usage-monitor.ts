@@ -15,6 +15,7 @@ import type { MemberOptions } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import { ClientActivity } from "./client-activity.ts";
 import { ClientTable } from "./client-table.ts";
+import { SteadyClients } from "./steady-clients.ts";
 import { type SizeSample, TimeSeries } from "./time-series.ts";
 import { TopKeysScan } from "./usage.ts";
 
@@ -67,6 +68,7 @@ export class UsageMonitor {
   readonly clients: ClientTable = new ClientTable();
   readonly timeSeries: TimeSeries = new TimeSeries();
   readonly activity: ClientActivity;
+  readonly steadyClients: SteadyClients;
   readonly #deps: UsageMonitorDeps;
   readonly #startedMs: number;
   readonly #previousCreates = new Float64Array(MAX_PREFIX_NODES);
@@ -84,6 +86,7 @@ export class UsageMonitor {
       deps.clock,
       deps.options.warningUnaryRequestMs,
     );
+    this.steadyClients = new SteadyClients(deps.clock);
     this.#startedMs = deps.clock.monotonicMs();
   }
 

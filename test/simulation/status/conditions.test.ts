@@ -370,6 +370,25 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
       }
     },
   },
+  "clients-unreachable": {
+    description: "Two applications wrote every 10 s, until their packets stopped arriving.",
+    status: "DEGRADED",
+    inject: (cluster) => {
+      loseOneOfTwoApplications(cluster);
+      cluster.world.runFor(40_000);
+      cluster.member(2).usage.steadyClients.onConnectionTimeout("10.0.0.22:40001");
+      // An operator's test write does not show that the applications are back.
+      cluster.member(3).usage.steadyClients.onRequest(new ClientInfo("10.0.0.13:40000"));
+    },
+  },
+  "one-client-unreachable": {
+    description: "The host of one application went down. The other one later stopped cleanly.",
+    status: "HEALTHY",
+    inject: (cluster) => {
+      loseOneOfTwoApplications(cluster);
+      cluster.world.runFor(2 * MINUTE_MS);
+    },
+  },
   "writes-stalled": {
     description: "m3 is down, and m2 answers heartbeats but receives no entries.",
     status: "CRITICAL",
@@ -724,6 +743,18 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
       }),
   },
 };
+
+/** Runs an application on m1 and one on m2. The first is lost, and the second continues. */
+function loseOneOfTwoApplications(cluster: TestCluster): void {
+  const connections = [new ClientInfo("10.0.0.21:40000"), new ClientInfo("10.0.0.22:40000")];
+  const steadyClients = (index: number) => cluster.member(index + 1).usage.steadyClients;
+  for (let round = 0; round < 8; round++) {
+    cluster.world.runFor(10_000);
+    if (round < 2) steadyClients(0).onRequest(connections[0]!);
+    if (round === 5) steadyClients(0).onConnectionTimeout("10.0.0.21:40000");
+    steadyClients(1).onRequest(connections[1]!);
+  }
+}
 
 for (const [name, condition] of Object.entries(CONDITIONS)) {
   test(`${name}: ${condition.description}`, async () => {

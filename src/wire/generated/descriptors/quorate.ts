@@ -26,6 +26,7 @@ export {
   HealthReport_DESCRIPTOR,
   KeyUsage_DESCRIPTOR,
   LockedOutClient_DESCRIPTOR,
+  LostClients_DESCRIPTOR,
   MaintenanceAction_DESCRIPTOR,
   MaintenanceLogRequest_DESCRIPTOR,
   MaintenanceLogResponse_DESCRIPTOR,
