@@ -2,15 +2,18 @@
 // its deactivation from the log, and must accept writes like the others.
 
 import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
 import { mkdtempSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
+import { promisify } from "node:util";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { AlarmAction, AlarmType } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
 import { stockBinaries } from "../../../tools/stock.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { type ClusterMember, ProcessCluster } from "../../support/process-cluster.ts";
+import { programPath } from "../../support/programs.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { atIntervals, until } from "../../support/until.ts";
 
@@ -109,3 +112,28 @@ for (const [name, third] of [
     }
   });
 }
+
+test("a throttle that is set during the alarm reaches an etcd member too", async () => {
+  const programs = [OUR_ETCD, OUR_ETCD, stockBinaries("3.7")["etcd"]!];
+  const cluster = await ProcessCluster.create(mkdtempSync(join(root, "cluster-")), programs);
+  const clients = cluster.members.map(({ endpoint }) => new Client({ endpoints: [endpoint] }));
+  try {
+    for (const member of cluster.members) member.start(flagsOf(member));
+    await cluster.untilHealthy(HEALTHY_WITHIN_MS);
+    await fill(clients[0]!);
+    const endpoints = `--endpoints=${cluster.members[0]!.endpoint}`;
+    const throttle = ["throttle", "add", "address=10.0.0.9", "--rate=1"];
+    await promisify(execFile)(programPath("etcdctl"), [endpoints, ...throttle]);
+
+    const settings = { key: bytes("quorate.io/"), rangeEnd: bytes("quorate.io0") };
+    const responses = await Promise.all(clients.map(({ kv }) => kv.range(settings)));
+    assert.equal(responses[0]!.kvs.length, 1);
+    for (const { kvs } of responses) assert.deepEqual(kvs, responses[0]!.kvs);
+    for (const { kv } of clients) {
+      await assert.rejects(kv.put({ key: bytes("filled"), value: VALUE }), { message: NO_SPACE });
+    }
+  } finally {
+    for (const client of clients) client.close();
+    await cluster.close();
+  }
+});
