@@ -1,4 +1,4 @@
-// Metrics of the server layer. Their names and help strings are in `daemon/telemetry/metrics.ts`.
+// Metrics of the server layer. Their names and help strings are in api/metrics/metrics.ts.
 
 import { Counter, exponentialBounds, Family, Gauge, Histogram } from "../base/metrics.ts";
 import { RequestField } from "../wire/internal-raft-request.ts";

@@ -9,6 +9,9 @@
 //     ▲                                               │ calls fail over as soon as another member
 //     └──────────────── has a leader ◄────────────────┘ reports a leader
 //
+// If no member has a leader, no calls fail over, so that an election does not make the client
+// recreate every watch.
+//
 // A probe queues behind other calls on its connection. Its timeout is therefore measured from the
 // last data transfer (`Connection.progress`), so that a slow link is not mistaken for a dead
 // member.

@@ -177,7 +177,9 @@ export class ClientShedding {
       const { report } = response;
       if (report?.diskStalled || report?.sheddingClients) return [];
       // etcd sends no report, and a quarantined member applies only membership changes. The commit
-      // index stands in for them, because it also advances only if a quorum is writing.
+      // index stands in for them, because it also advances only if a quorum is writing. If all the
+      // others run etcd, it stops once the leader changes or its window of unacknowledged messages
+      // is full, so this member may keep its clients.
       const isApplying = report !== undefined && !report.quarantined;
       return { id, appliedIndex: isApplying ? report.appliedIndex : commit, report };
     });

@@ -14,6 +14,9 @@
 // - the peer has conceded, which means that it is quarantined and no longer disputes this member;
 // - the peer is removed from the cluster.
 //
+// A member that is outvoted drops its disputes. One that is quarantined for a failed checksum keeps
+// them, because that says nothing about who was right.
+//
 // Both kinds of record have a log index, because a comparison at an earlier index, for example with
 // a lagging member, says nothing about them.
 //

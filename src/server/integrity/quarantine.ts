@@ -9,7 +9,7 @@
 //
 //   stopping    database commits stop, and the file `db` is renamed to `db.corrupted`. If the
 //               member is the leader, it steps down.
-//   repairing   the member runs on an empty placeholder database (boot.ts). It still votes and
+//   repairing   the member runs on an empty database (placeholder.ts). It still votes and
 //               stores log entries, so it counts toward the quorum. It rejects clients, applies
 //               only membership changes, and never becomes the leader. Meanwhile it fetches a
 //               snapshot from a peer (repair.ts).

@@ -140,7 +140,9 @@ export class LeaseClock implements LeaseListener {
 
   /**
    * Reports whether a quorum has responded within the last election timeout. A renewal then needs
-   * no ReadIndex round, because any later leader adds an election timeout to every lease.
+   * no ReadIndex round, because any later leader adds an election timeout to every lease. That
+   * margin does not cover responses that the network has delayed for longer than an election
+   * timeout. As in etcd, a lease can then expire early.
    *
    * Raft measures time in ticks, and fewer ticks occur while the process is busy or paused. This
    * method therefore passes Raft the actual number of ticks in that period. It excludes the oldest
