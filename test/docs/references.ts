@@ -81,7 +81,7 @@ function resolveLink(from: string, [, file = "", anchor = ""]: RegExpMatchArray)
 }
 
 /** Returns the anchors that GitHub generates for the headings of a page. */
-function anchorsOf({ text }: TextFile): string[] {
+export function anchorsOf({ text }: TextFile): string[] {
   return [...withoutBlocks(text).matchAll(/^#+ (.*)/gm)].map(([, heading = ""]) =>
     heading
       .toLowerCase()

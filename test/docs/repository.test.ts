@@ -7,7 +7,7 @@ import { ETCD_VERSION, PRODUCT_VERSION } from "../../src/base/etcd-version.ts";
 import { FLAGS } from "../../src/config/flags.ts";
 import { FLAG_CASES } from "../compat/flags/table.ts";
 import { listFiles, readTextFile, type TextFile } from "../support/repository.ts";
-import { checkFileNames, checkLinks, checkPage, linksOf, report } from "./references.ts";
+import { anchorsOf, checkFileNames, checkLinks, checkPage, linksOf, report } from "./references.ts";
 
 const GENERATED = /^src\/(wire|client\/rpc)\/generated\//;
 
@@ -63,6 +63,15 @@ test("every page in docs/ is listed in an index", () => {
   const listed = new Set([...indexes, ...links.map(({ target }) => target)]);
   const pages = markdown.map(({ path }) => path).filter((path) => path.startsWith("docs/"));
   assertNone(pages.filter((path) => !listed.has(path)));
+});
+
+test("every decision record is listed in the index at the top of its page", () => {
+  const { path, text } = readTextFile("docs/internals/decisions.md");
+  const firstRecordAt = text.indexOf("\n## ");
+  const index = linksOf({ path, text: text.slice(0, firstRecordAt) }).map(({ anchor }) => anchor);
+  const records = anchorsOf({ path, text: text.slice(firstRecordAt) });
+  assert.notEqual(records.length, 0);
+  assertNone(records.filter((anchor) => !index.includes(anchor)));
 });
 
 test("COMPATIBILITY.md lists the flags that etcd does not have", () => {
