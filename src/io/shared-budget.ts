@@ -28,7 +28,9 @@
 // connection or request has an account, whose eviction score is the bytes it holds multiplied by
 // the time since it last released any. Accounts are grouped by client network (an IPv4 address or
 // an IPv6 /64 prefix). Eviction starts with the highest-scoring accounts of the network that has
-// the highest total score.
+// the highest total score. Without the grouping, a thousand connections that each hold little
+// memory would escape eviction. Without the accounts, all clients behind a proxy would be evicted
+// together. Scores are not totaled per user, who is unknown until a request is complete.
 //
 // Memory that is long-lived by design, such as an open watch stream, is recorded with
 // `setLongLivedBytes` instead of `charge`. Its score does not grow with time, because the oldest

@@ -17,6 +17,8 @@
 //      `holdsBulkWrites` makes this member's large writes wait, for at most half of the time.
 //
 // Neither applies to a watcher whose client does not read, because a blocked stream has no work.
+// A member holds only its own clients' writes, so its watchers can still fall behind if its disk
+// cannot supply previous values as fast as the other members write.
 
 import { Counter, exponentialBounds, Histogram } from "../base/metrics.ts";
 import type { Clock, Random, Timer } from "../io/io.ts";

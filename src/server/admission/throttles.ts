@@ -52,7 +52,10 @@ interface ThrottlesDeps {
 interface ThrottleState extends ThrottleLimit {
   readonly setting: Setting;
   readonly selector: ClientSelector;
-  /** Has an entry for each kind of request that the throttle limits. */
+  /**
+   * Has an entry for each kind of request that the throttle limits. Reads and writes are counted
+   * separately, so that a client that reads in a loop can still release its locks.
+   */
   readonly allowances: ReadonlyMap<RequestKind, Allowance>;
 }
 
