@@ -407,7 +407,10 @@ export class Backups {
     // The periodic check would miss this loss, because it looks only for the newest backup.
     if (this.latest && !names.includes(this.latest.name)) this.#onLatestLost(this.latest.name);
     this.#prepareDirectory();
-    const timeline = archiver && (yield* this.#awaitDestination(archiver.awaitTimeline()));
+    const waiting = "continuous backup, which needs a quorum and the destination, has not started";
+    const timeline =
+      archiver &&
+      (yield* this.#reportIfStuck(archiver.awaitTimeline(), CATCH_UP_TIMEOUT_MS, waiting));
     const unfinished = "the backup has not finished";
     const written = yield* this.#reportIfStuck(this.#save(timeline), COPY_TIMEOUT_MS, unfinished);
     const { file, sizeBytes, takenMs, peerCount } = written;

@@ -4,6 +4,7 @@ import { CONTINUOUS_BACKUP, keysOf, SimBucket } from "../../../test/simulation/f
 import { backupOf, restoreMember, runForceNewCluster } from "../../../test/simulation/restoring.ts";
 import { TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { MAX_STEPS_PER_SLICE } from "../../io/job-queue.ts";
+import { attempt, sleep, TaskScope } from "../../io/task.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { encodeInternalAuthenticateRequest } from "../../wire/generated/messages/raft-internal.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
@@ -738,3 +739,15 @@ for (const [name, branch] of Object.entries(BRANCHES)) {
     assert.deepEqual(restored, [oldKeys, keysOf(member.state)]);
   });
 }
+
+test("the destination is not blamed while a backup waits for continuous backup to start", () => {
+  const cluster = TestCluster.started({ size: 1, archive: true });
+  const { archiver, backups, clock } = cluster.member(1);
+  archiver!.awaitTimeline = function* () {
+    yield* sleep(clock, 3_600_000);
+    return "";
+  };
+  new TaskScope().spawn("backup request", attempt(backups!.takeNow()));
+  cluster.world.runFor(310_000);
+  assert.match(backups!.lastFailure ?? "", /^continuous backup, which needs a quorum/);
+});
