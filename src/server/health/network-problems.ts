@@ -34,8 +34,8 @@ const CONDITIONS: Readonly<Record<Kind, string>> = {
 
 const CAUSES: Readonly<Record<Kind, string>> = {
   "one-way":
-    "The members are running. The usual cause is a firewall rule, a route or an MTU mismatch.",
-  down: "The members are running. The usual cause is a firewall rule, a route or DNS.",
+    "The members are running, and the cause is not known. Check their peer URLs and allowed certificate names, and then firewall rules, routes and the MTU.",
+  down: "The members are running, and the cause is not known. Check their peer URLs and allowed certificate names, and then DNS, firewall rules and routes.",
   lossy:
     "Probes are sent once a second. The members were running normally during these delays, so the cause is the network.",
   slow: "The members are running normally, so the cause is congestion, traffic shaping or distance.",

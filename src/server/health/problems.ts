@@ -630,7 +630,7 @@ function resourceProblem(resource: Resource, member: MemberHealth | undefined): 
   const df = { disk: "df -h", inodes: "df -i" }[kind];
   // `withoutPaths` replaces a path with a description in parentheses.
   const path = scope.startsWith("(") ? "" : ` ${shellWord(scope)}`;
-  const command = kind === "connections" ? "ss -tn 'sport = :2379'" : df && df + path;
+  const command = kind === "connections" ? connectionsCommand(member) : df && df + path;
   const hostCheck = command && member ? [onHost(command, member)] : [];
   const details = [`Usage is ${usage}.`];
   const address = member?.report?.mostConnectedAddress;
@@ -645,6 +645,14 @@ function resourceProblem(resource: Resource, member: MemberHealth | undefined): 
     checks: [...hostCheck, ...(advice?.checks ?? [])],
     runbook: advice?.runbook,
   });
+}
+
+/** Lists the connections to a member's client ports, or all of them if its URLs are redacted. */
+function connectionsCommand(member: MemberHealth | undefined): string {
+  const urls = (member?.clientUrls ?? []).filter((url) => URL.canParse(url));
+  const ports = new Set(urls.map((url) => new URL(url).port).filter((port) => port !== ""));
+  const filter = [...ports].map((port) => `sport = :${port}`).join(" or ");
+  return filter === "" ? "ss -tn" : `ss -tn '${filter}'`;
 }
 
 function certificateName({ kind, subject }: Certificate): string {

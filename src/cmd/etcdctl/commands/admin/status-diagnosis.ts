@@ -304,7 +304,7 @@ function partitionedProblem(report: HealthReport, memberId: bigint, evidence: st
     details: [
       `Error seen by ${observer}: ${probeError || "no response"}.`,
       `${name} ${evidence}.`,
-      "Check the network and firewall between the peer URLs.",
+      "The cause is not known. Check the peer URLs and the allowed certificate names, and then the network between the members.",
     ],
     runbook: "network",
   });
