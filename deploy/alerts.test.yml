@@ -36,6 +36,7 @@ tests:
       - { series: 'quorate_requests_total{job="etcd", instance="n1", type="read"}', values: 0+1x120 }
       - { series: 'quorate_requests_failed_total{job="etcd", instance="n1", type="read"}', values: 0+1x120 }
       - { series: 'quorate_stall_seconds{job="etcd", instance="n1", operation="commit"}', values: 0.1x120 }
+      - { series: 'quorate_caught_up{job="etcd", instance="n1"}', values: 1x120 }
       - { series: 'quorate_locked_out_clients{job="etcd", instance="n1"}', values: 0x120 }
       - { series: 'quorate_restart_risks{job="etcd", instance="n1"}', values: 0x120 }
     promql_expr_test:
@@ -300,7 +301,7 @@ tests:
         exp_alerts:
           - exp_labels: { job: etcd, severity: critical }
             exp_annotations:
-              summary: Writes have not been committing for 1m 0s.
+              summary: No member that Prometheus can scrape is committing writes.
               runbook_url: docs/runbooks/not-serving.md
       - { alertname: EtcdNoMemberServing, eval_time: 12m }
       - alertname: EtcdNoMemberServing
@@ -310,6 +311,27 @@ tests:
             exp_annotations:
               summary: Every member that Prometheus can scrape is failing its clients.
               runbook_url: docs/runbooks/not-serving.md
+
+  - name: the members restart one by one, and later crash in a loop before they commit anything
+    interval: 1m
+    input_series:
+      - { series: 'up{job="etcd", instance="n1"}', values: 1x5 0 1 0 1 }
+      - { series: 'up{job="etcd", instance="n2"}', values: 1x5 0 1 0 1 }
+      - { series: 'etcd_server_is_leader{job="etcd", instance="n1"}', values: 1 1 1 0 0 0 stale 1 stale 1 }
+      - { series: 'etcd_server_is_leader{job="etcd", instance="n2"}', values: 0 0 0 1 1 1 stale 0 stale 0 }
+      - { series: 'quorate_caught_up{job="etcd", instance="n1"}', values: 1 1 1 0 0 1 stale 0 stale 0 }
+      - { series: 'quorate_caught_up{job="etcd", instance="n2"}', values: 0 0 1 1 1 1 stale 0 stale 0 }
+    alert_rule_test:
+      - { alertname: EtcdWritesStalled, eval_time: 1m }
+      - { alertname: EtcdWritesStalled, eval_time: 4m }
+      - alertname: EtcdWritesStalled
+        eval_time: 7m
+        exp_alerts: &crashLoop
+          - exp_labels: { job: etcd, severity: critical }
+            exp_annotations:
+              summary: No member that Prometheus can scrape is committing writes.
+              runbook_url: docs/runbooks/not-serving.md
+      - { alertname: EtcdWritesStalled, eval_time: 8m, exp_alerts: *crashLoop }
 
   - name: a locked-out client and an unusable certificate file
     interval: 1m

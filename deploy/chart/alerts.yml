@@ -13,20 +13,22 @@ groups:
     rules:
       # Symptoms: what clients experience, whatever the cause. The rules in the other sections
       # explain a symptom, or warn of a future one.
-      - record: instance:quorate:stalled_commits:seconds
+      - record: instance:quorate:not_committing
         expr: |
           max by (job, instance) (quorate_stall_seconds{operation="commit"}) > 5 # threshold: maxStallSeconds
+          or max by (job, instance) (quorate_caught_up) == 0
       - record: instance:quorate:stalled:seconds
         expr: |
           max by (job, instance) (quorate_stall_seconds) > 5 # threshold: maxStallSeconds
+      # Members that are down or have just started count too, so that a crash loop cannot reset "for".
       - alert: EtcdWritesStalled
         expr: |
-          max by (job) (instance:quorate:stalled_commits:seconds)
-          unless on (job) (etcd_server_is_leader == 1 unless on (job, instance) instance:quorate:stalled_commits:seconds)
+          (count by (job) (instance:quorate:not_committing) or max by (job) (up{job=~".*etcd.*"}) == 0)
+          unless on (job) (etcd_server_is_leader == 1 unless on (job, instance) instance:quorate:not_committing)
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: Writes have not been committing for {{ $value | humanizeDuration }}.
+          summary: No member that Prometheus can scrape is committing writes.
           runbook_url: docs/runbooks/not-serving.md
       - alert: EtcdNoMemberServing
         expr: count by (job) (instance:quorate:stalled:seconds) >= count by (job) (up == 1)

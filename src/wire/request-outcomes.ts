@@ -31,16 +31,23 @@ export const NOT_WAITING = -1;
 /** Counts the reads or the writes since startup. */
 export class RequestCounter {
   total = 0;
-  succeeded = 0;
+  /** A slower success does not show that a client with a short timeout would be served. */
+  succeededPromptly = 0;
   failed = 0;
   /** A coarse clock. It is a small integer, so that a call can store it without an allocation. */
   now = 0;
 
-  /** Counts a request to which the handler has responded. `error` is null for a success. */
-  recordResponse(error: RpcError | null): void {
+  /**
+   * Counts a request to which the handler has responded. `error` is null for a success.
+   * `waitingSince` is as for `recordAbandoned`.
+   */
+  recordResponse(error: RpcError | null, waitingSince: number): void {
     this.total++;
-    if (error === null) this.succeeded++;
-    else if (FAILURE_CODES.has(error.code) && !(error instanceof CallerError)) this.failed++;
+    if (error === null) {
+      if (!this.#hasWaitedLong(waitingSince)) this.succeededPromptly++;
+    } else if (FAILURE_CODES.has(error.code) && !(error instanceof CallerError)) {
+      this.failed++;
+    }
   }
 
   /**
@@ -49,8 +56,11 @@ export class RequestCounter {
    */
   recordAbandoned(waitingSince: number): void {
     this.total++;
-    if (waitingSince === NOT_WAITING) return;
-    if ((this.now - waitingSince) * TIME_UNIT_MS > LONG_WAIT_MS) this.failed++;
+    if (this.#hasWaitedLong(waitingSince)) this.failed++;
+  }
+
+  #hasWaitedLong(waitingSince: number): boolean {
+    return waitingSince !== NOT_WAITING && (this.now - waitingSince) * TIME_UNIT_MS > LONG_WAIT_MS;
   }
 }
 

@@ -5,6 +5,7 @@ import type { PeerHandlers } from "../../src/io/io.ts";
 import type { Member } from "../../src/server/member/member.ts";
 import { textResponse } from "../../src/server/peer-http.ts";
 import { PEER_RPC_PREFIX, type PeerMethod } from "../../src/server/peer-rpc.ts";
+import type { MessageType } from "../../src/wire/generated/messages/raft.ts";
 import type { TestCluster } from "./test-cluster.ts";
 
 /** Restarts a member so that, like etcd, it runs no consistency check and reports no status. */
@@ -35,4 +36,16 @@ export function moveLeader(cluster: TestCluster, to: Member): void {
   assert.ok(cluster.until(() => cluster.leader !== undefined));
   cluster.leader!.leadership.move(to.id, () => {});
   assert.ok(cluster.until(() => cluster.leader === to));
+}
+
+/** Makes a member ignore one type of Raft message, unnoticed by any cause check, until undone. */
+export function dropMessages(cluster: TestCluster, node: number, type: MessageType): () => void {
+  const handlers = cluster.world.network.networkOf(BigInt(node))!.handlers!;
+  const onMessage = handlers.onMessage.bind(handlers);
+  handlers.onMessage = (message, ...rest) => {
+    if (message.type !== type) onMessage(message, ...rest);
+  };
+  return () => {
+    handlers.onMessage = onMessage;
+  };
 }

@@ -22,17 +22,19 @@ function isStalled(page: string, labels = ""): boolean {
   return seconds.some((value) => value > THRESHOLDS.maxStallSeconds);
 }
 
-const hasStalledCommits = (page: string): boolean => isStalled(page, 'operation="commit"');
+const isNotCommitting = (page: string): boolean =>
+  isStalled(page, 'operation="commit"') || valuesOf(page, "quorate_caught_up ")[0] === 0;
 const isLeader = (page: string): boolean => valuesOf(page, "etcd_server_is_leader ")[0] === 1;
 
 export const CRITICAL_ALERTS: Readonly<Record<string, Condition>> = {
   EtcdWritesStalled: {
     expr:
-      "max by (job) (instance:quorate:stalled_commits:seconds) unless on (job) " +
-      "(etcd_server_is_leader == 1 unless on (job, instance) instance:quorate:stalled_commits:seconds)",
+      '(count by (job) (instance:quorate:not_committing) or max by (job) (up{job=~".*etcd.*"}) == 0) ' +
+      "unless on (job) " +
+      "(etcd_server_is_leader == 1 unless on (job, instance) instance:quorate:not_committing)",
     isMet: (pages) =>
-      pages.some(hasStalledCommits) &&
-      !pages.some((page) => isLeader(page) && !hasStalledCommits(page)),
+      (pages.some(isNotCommitting) || pages.length === 0) &&
+      !pages.some((page) => isLeader(page) && !isNotCommitting(page)),
   },
   EtcdNoMemberServing: {
     expr: "count by (job) (instance:quorate:stalled:seconds) >= count by (job) (up == 1)",

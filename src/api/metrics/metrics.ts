@@ -621,15 +621,25 @@ function symptomMetrics({ health, lockouts, usage, metrics: { requests } }: Memb
   return [
     ...gauges({
       quorate_stall_seconds: [
-        "How long this member's commits, applies, linearizable reads or writes have been waiting or failing.",
+        "How long this member's commits, applies, linearizable reads or writes have been waiting or failing, or it has been pausing repeatedly.",
         () => {
-          const { commitMs, applyMs, readMs, writeMs } = health.stalls();
-          const stalls = { commit: commitMs, apply: applyMs, read: readMs, write: writeMs };
+          const { commitMs, applyMs, readMs, writeMs, pauseMs } = health.stalls();
+          const stalls = {
+            commit: commitMs,
+            apply: applyMs,
+            read: readMs,
+            write: writeMs,
+            pause: pauseMs,
+          };
           return Object.entries(stalls).map(([operation, durationMs]) => ({
             labels: { operation },
             value: durationMs / 1000,
           }));
         },
+      ],
+      quorate_caught_up: [
+        "0 from a startup, an election, or 5 seconds of being paused or without a leader, until this member has caught up with a leader that has committed an entry.",
+        () => Number(health.isCaughtUp),
       ],
       quorate_locked_out_clients: [
         "Number of clients that this member used to accept and now keeps rejecting, up to 10.",

@@ -200,7 +200,7 @@ export class GrpcCall implements UnaryCall, StreamCall, ResponseStream, StreamSi
   #countResponse(sizeBytes: number): void {
     this.#countMessage(sizeBytes);
     this.#countCall(Code.OK);
-    this.#outcomes?.recordResponse(null);
+    this.#outcomes?.recordResponse(null, this.#waitingSince);
   }
 
   sendMessageChunks(chunks: readonly Uint8Array[], sizeBytes: number): void {
@@ -229,7 +229,7 @@ export class GrpcCall implements UnaryCall, StreamCall, ResponseStream, StreamSi
     if (this.#isDone) return;
     this.#isDone = true;
     this.#countCall(Code.OK);
-    this.#outcomes?.recordResponse(null);
+    this.#outcomes?.recordResponse(null, this.#waitingSince);
     const stream = this.#stream;
     if (stream.headersSent) {
       stream.sender.end(stream, grpcOk);
@@ -242,7 +242,7 @@ export class GrpcCall implements UnaryCall, StreamCall, ResponseStream, StreamSi
   fail(error: RpcError): void {
     if (this.#isDone) return;
     this.#isDone = true;
-    this.#outcomes?.recordResponse(error);
+    this.#outcomes?.recordResponse(error, this.#waitingSince);
     this.#sendErrorStatus(error);
   }
 

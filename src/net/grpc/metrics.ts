@@ -113,7 +113,7 @@ export class GatewayCallMetrics {
   end(error: RpcError | null, endedByMethod: boolean): void {
     if (this.#beganMs < 0) return;
     const outcomes = this.#metrics.outcomes[this.#index];
-    if (endedByMethod) outcomes?.recordResponse(error);
+    if (endedByMethod) outcomes?.recordResponse(error, this.#waitingSince);
     else outcomes?.recordAbandoned(this.#waitingSince);
     const code = error?.code ?? Code.OK;
     this.#metrics.handled[this.#index * CODE_COUNT + code]!++;

@@ -146,6 +146,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     hasBadDisk,
     onPublished: () => {
       recordJoinAfterRestore(dataDir.records, log);
+      health.stalls.onPublished();
       deps.onReady();
     },
   });

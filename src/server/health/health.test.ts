@@ -417,15 +417,24 @@ test("the event log shows member failures, quorum loss and the recovery", () => 
   assert.match(textsOf(2, "startup").at(-1)!, /crashed/);
 });
 
-test("a member whose few writes all fail is reported until one succeeds", () => {
+test("the advice for too many connections names the member's own client ports", () => {
+  const cluster = TestCluster.started({ size: 3, status: true });
+  cluster.restart(3, { clientUrls: ["http://m3:12379", "https://m3:22379"] });
+  cluster.status.stats.set(3, { connections: 1000 });
+  const { checks } = cluster.report(1).problems.find(({ code }) => code === "connections")!;
+  assert.match(checks[0]!, /^ss -tn 'sport = :12379 or sport = :22379' /);
+});
+
+test("a member whose few writes all fail is reported until one succeeds promptly", () => {
   const cluster = TestCluster.started({ size: 3, status: true });
   const { writes } = cluster.member(2).metrics.requests;
-  const summaryAfter = (error: RpcError | null): string => {
-    writes.recordResponse(error);
+  const summaryAfter = (error: RpcError | null, waitedMs = 0): string => {
+    writes.recordResponse(error, writes.now - waitedMs / 100);
     cluster.world.runFor(10_000);
     return cluster.report(1).summary;
   };
   assert.match(summaryAfter(Errors.Timeout), /can tolerate/);
   assert.equal(summaryAfter(Errors.Timeout), "m2 is failing its clients' writes.");
+  assert.match(summaryAfter(/* error */ null, 2000), /m2 is failing/);
   assert.match(summaryAfter(/* error */ null), /can tolerate/);
 });

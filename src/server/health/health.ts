@@ -128,7 +128,7 @@ interface HealthDeps extends HealthSources {
   readonly backend: Backend;
   readonly raft: Raft;
   readonly metrics: Pick<ServerMetrics, "requests">;
-  readonly stalls: Pick<StallMonitor, "report">;
+  readonly stalls: Pick<StallMonitor, "report" | "isCaughtUp">;
   readonly links: Pick<LinkMonitor, "report" | "isResponding">;
   readonly starvation: Pick<StarvationMeter, "starvedRatio">;
   readonly elections: Pick<Elections, "leaderId" | "unplannedCount">;
@@ -299,6 +299,10 @@ export class Health {
 
   stalls(): Stalls {
     return this.#deps.stalls.report();
+  }
+
+  get isCaughtUp(): boolean {
+    return this.#deps.stalls.isCaughtUp;
   }
 
   restartRisks(stats: ProcessStats | undefined = this.#deps.processStats?.()): RestartRisk[] {

@@ -5,6 +5,9 @@
 // need traffic either: no write can commit without a leader, and an entry that is stuck stays in
 // the log after its client has given up. Only a disk that hangs on an idle member goes unnoticed
 // until the next write.
+//
+// A stall ends on evidence of success, not for lack of evidence of failure. A member that has just
+// started, resumed or found a leader has nothing waiting, but may be unable to serve all the same.
 
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import type { Clock } from "../../io/io.ts";
@@ -12,6 +15,8 @@ import type { Raft } from "../../raft/raft.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { Stalls } from "../../wire/generated/messages/quorate.ts";
 import type { PeerStatus } from "../cluster/peer-status.ts";
+import type { MemberOptions } from "../options.ts";
+import type { PauseMeter } from "../pause-meter.ts";
 import type { Reads, ReadWaiter } from "../replication/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 
@@ -19,6 +24,10 @@ import type { ServerMetrics } from "../server-metrics.ts";
 const LONG_READ_MS = 1000;
 /** Failures that are further apart are unrelated. Patroni writes every 10 s, and retries. */
 const MAX_FAILURE_GAP_MS = 30_000;
+/** A pause of this length makes requests time out, often before the member has seen them. */
+const LONG_PAUSE_MS = 1000;
+/** Pauses that are further apart are unrelated. */
+const MAX_PAUSE_GAP_MS = 10_000;
 
 const IGNORE_RESULT: ReadWaiter = { ready() {}, fail() {} };
 
@@ -29,7 +38,12 @@ export function isStall(durationMs: number): boolean {
 
 export interface StallMonitorDeps {
   readonly clock: Pick<Clock, "monotonicMs">;
-  readonly raft: Pick<Raft, "commit" | "lastIndex" | "hasActiveLeader" | "isWriteOverdue">;
+  readonly options: Pick<MemberOptions, "tickMs">;
+  readonly pauses: Pick<PauseMeter, "tickDelayMs">;
+  readonly raft: Pick<
+    Raft,
+    "commit" | "lastIndex" | "term" | "termAt" | "hasActiveLeader" | "isWriteOverdue"
+  >;
   readonly backend: Pick<Backend, "appliedIndex">;
   readonly metrics: Pick<ServerMetrics, "requests">;
   readonly reads: Pick<Reads, "servedCount" | "waitingSinceMs" | "wait">;
@@ -41,25 +55,44 @@ export class StallMonitor {
   readonly #startedMs: number;
   readonly #commits = new IndexLag();
   readonly #applies = new IndexLag();
-  readonly #reads = new FailureStreak();
-  readonly #writes = new FailureStreak();
+  readonly #reads = new FailureStreak(MAX_FAILURE_GAP_MS);
+  readonly #writes = new FailureStreak(MAX_FAILURE_GAP_MS);
+  readonly #pauses = new FailureStreak(MAX_PAUSE_GAP_MS);
+  readonly #absence: Absence;
   #failedWrites = 0;
 
   constructor(deps: StallMonitorDeps) {
     this.#deps = deps;
     this.#startedMs = deps.clock.monotonicMs();
+    this.#absence = new Absence(deps);
   }
 
   get commitMs(): number {
     return this.#commits.durationMs;
   }
 
+  /** False until there is evidence of success after a startup, an absence or an election. */
+  get isCaughtUp(): boolean {
+    const { clock, raft } = this.#deps;
+    this.#absence.update(clock.monotonicMs());
+    return this.#absence.sinceMs === undefined && raft.termAt(raft.commit) === raft.term;
+  }
+
+  /** Called when the member has committed and applied its first write since startup. */
+  onPublished(): void {
+    this.#absence.onPublished();
+  }
+
   /** Called once per heartbeat interval, even in quarantine. */
   tick(): void {
-    const { clock, metrics, reads } = this.#deps;
+    const { clock, metrics, reads, pauses } = this.#deps;
     const nowMs = clock.monotonicMs();
     metrics.requests.setUptime(nowMs - this.#startedMs);
     this.#updateLags(nowMs);
+    this.#absence.update(nowMs);
+    this.#absence.probe();
+    // The requests that arrive between two pauses succeed, which says nothing about the others.
+    this.#pauses.update(nowMs, /* successCount */ 0, pauses.tickDelayMs > LONG_PAUSE_MS);
 
     // The request counters would not do for reads, because serializable ones keep succeeding.
     const { waitingSinceMs } = reads;
@@ -68,19 +101,23 @@ export class StallMonitor {
     const needsProbe = isStall(this.#reads.durationMs) && waitingSinceMs === undefined;
     if (needsProbe && !this.#isBlocked) reads.wait(IGNORE_RESULT);
 
-    const { succeeded, failed } = metrics.requests.writes;
-    this.#writes.update(nowMs, succeeded, failed > this.#failedWrites);
+    const { succeededPromptly, failed } = metrics.requests.writes;
+    this.#writes.update(nowMs, succeededPromptly, failed > this.#failedWrites);
     this.#failedWrites = failed;
   }
 
   report(): Stalls {
-    // A stall may have ended since the last tick.
-    this.#updateLags(this.#deps.clock.monotonicMs());
+    // A stall may have ended since the last tick, and so may a pause.
+    const nowMs = this.#deps.clock.monotonicMs();
+    this.#updateLags(nowMs);
+    this.#absence.update(nowMs);
+    const absentMs = nowMs - (this.#absence.sinceMs ?? nowMs);
     return {
       commitMs: Math.round(this.#commits.durationMs),
       applyMs: Math.round(this.#applies.durationMs),
-      readMs: Math.round(this.#reads.durationMs),
+      readMs: Math.round(Math.max(this.#reads.durationMs, absentMs)),
       writeMs: Math.round(this.#writes.durationMs),
+      pauseMs: Math.round(this.#pauses.durationMs),
     };
   }
 
@@ -97,6 +134,60 @@ export class StallMonitor {
     // A follower that receives no entries does not learn of their commit either.
     const committed = Math.max(raft.commit, peerStatus.highestAppliedIndex);
     this.#applies.update(nowMs, backend.appliedIndex, committed);
+  }
+}
+
+/**
+ * Tracks the time for which a member has not been able to serve a linearizable read, even if no
+ * client has sent one. An absence begins with a startup, or with a stall in which the member was
+ * paused or had no leader. It ends when the member has proved that it has caught up.
+ */
+class Absence {
+  sinceMs: number | undefined;
+  readonly #deps: StallMonitorDeps;
+  /** When the member was last running and in contact with a leader. */
+  #contactMs: number;
+  /** When that contact was last found to be overdue. */
+  #overdueMs = 0;
+  #isPublished = false;
+  #isProbing = false;
+
+  constructor(deps: StallMonitorDeps) {
+    this.#deps = deps;
+    this.sinceMs = this.#contactMs = deps.clock.monotonicMs();
+  }
+
+  onPublished(): void {
+    this.#isPublished = true;
+    this.sinceMs = undefined;
+  }
+
+  update(nowMs: number): void {
+    const { raft, options } = this.#deps;
+    if (isStall(nowMs - this.#contactMs - options.tickMs)) {
+      this.sinceMs ??= this.#contactMs;
+      this.#overdueMs = nowMs;
+    }
+    if (raft.hasActiveLeader) this.#contactMs = nowMs;
+  }
+
+  /** Tries to end an absence with a read. At startup, the member's first write does that. */
+  probe(): void {
+    const { clock, raft, reads } = this.#deps;
+    if (this.sinceMs === undefined || !this.#isPublished) return;
+    if (this.#isProbing || !raft.hasActiveLeader) return;
+    this.#isProbing = true;
+    const sentMs = clock.monotonicMs();
+    reads.wait({
+      ready: () => {
+        this.#isProbing = false;
+        // The leader may have confirmed the read before another pause.
+        if (sentMs >= this.#overdueMs) this.sinceMs = undefined;
+      },
+      fail: () => {
+        this.#isProbing = false;
+      },
+    });
   }
 }
 
@@ -131,16 +222,21 @@ class IndexLag {
 
 /** Measures the time from the first to the latest of the failures since the last success. */
 class FailureStreak {
+  readonly #maxGapMs: number;
   #successCount = 0;
   #firstMs: number | undefined;
   #lastMs = 0;
+
+  constructor(maxGapMs: number) {
+    this.#maxGapMs = maxGapMs;
+  }
 
   get durationMs(): number {
     return this.#lastMs - (this.#firstMs ?? this.#lastMs);
   }
 
   update(nowMs: number, successCount: number, hasFailed: boolean): void {
-    const hasEnded = successCount > this.#successCount || nowMs - this.#lastMs > MAX_FAILURE_GAP_MS;
+    const hasEnded = successCount > this.#successCount || nowMs - this.#lastMs > this.#maxGapMs;
     if (hasEnded) this.#firstMs = undefined;
     this.#successCount = successCount;
     if (!hasFailed) return;

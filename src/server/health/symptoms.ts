@@ -100,12 +100,13 @@ function findingsOf({ reachable, report }: MemberHealth): Finding[] {
   if (report?.quarantined || report?.sheddingClients) {
     return [{ summary: "is out of service", evidence: "It is rejecting its clients." }];
   }
-  const { commitMs = 0, applyMs = 0, readMs = 0, writeMs = 0 } = report?.stalls ?? {};
+  const { commitMs = 0, applyMs = 0, readMs = 0, writeMs = 0, pauseMs = 0 } = report?.stalls ?? {};
   const stalls = [
     [applyMs, "is not keeping up with committed writes", "Its data is out of date by at least"],
     [commitMs, "is not committing writes", "It has been waiting for a commit or a leader for"],
     [readMs, "cannot serve linearizable reads", "It has served none of them for"],
-    [writeMs, "is failing its clients' writes", "All writes that it received have failed for"],
+    [writeMs, "is failing its clients' writes", "All of its writes have failed or been slow for"],
+    [pauseMs, "is pausing repeatedly", "It has been freezing for over a second at a time for"],
   ] as const;
   return stalls
     .filter(([durationMs]) => isStall(durationMs))

@@ -34,7 +34,7 @@ const RETRY_MS: readonly number[] = [500, 3000];
 /** By then, a cluster without faults has formed. */
 const STARTUP_MS = 20_000;
 const KEY = Buffer.from("probe");
-const ALERT_METRICS = /^(quorate_stall_seconds|etcd_server_(is|has)_leader)$/;
+const ALERT_METRICS = /^(quorate_(stall_seconds|caught_up)|etcd_server_(is|has)_leader)$/;
 
 /** The members must have been started. */
 export async function checkOutages(cluster: SimCluster): Promise<void> {

@@ -132,7 +132,7 @@ export class SimClient {
       counter = undefined;
     });
     return (response) => {
-      counter?.recordResponse(response instanceof Uint8Array ? null : response);
+      counter?.recordResponse(response instanceof Uint8Array ? null : response, waitingSince);
       counter = undefined;
     };
   }

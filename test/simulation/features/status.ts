@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import type { Audience } from "../../../src/server/health/redaction.ts";
 import type { ProcessStats } from "../../../src/server/health/resources.ts";
 import { encodeHealthReport } from "../../../src/wire/generated/messages/quorate.ts";
+import { NOT_WAITING } from "../../../src/wire/request-outcomes.ts";
 import { Code, RpcError } from "../../../src/wire/status.ts";
 import { type FakeSetup, type RunResult, run } from "../../support/fake-etcdctl.ts";
 import type { HostDeps, SimNode } from "../cluster/sim-node.ts";
@@ -62,7 +63,7 @@ export class StatusFeature implements Feature {
   /** Counts requests on all running members, as their transports would. */
   recordRequests(type: "reads" | "writes", count: number, error: RpcError | null): void {
     for (const { metrics } of this.#cluster.running) {
-      for (let n = 0; n < count; n++) metrics.requests[type].recordResponse(error);
+      for (let n = 0; n < count; n++) metrics.requests[type].recordResponse(error, NOT_WAITING);
     }
   }
 

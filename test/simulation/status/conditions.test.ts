@@ -22,6 +22,7 @@ import { ClientInfo } from "../../../src/wire/rpc.ts";
 import { diverge, flipBitIn } from "../corruption.ts";
 import { DAY_MS, MINUTE_MS } from "../features/status.ts";
 import { backupOf, restoreMember, runForceNewCluster } from "../restoring.ts";
+import { dropMessages } from "../roles.ts";
 import { urlOf } from "../sim-network.ts";
 import { TestCluster } from "../test-cluster.ts";
 import { assertGolden } from "./golden.ts";
@@ -71,15 +72,6 @@ function hangAndWait(seconds: number, ...members: readonly number[]): Condition[
       for (const node of members) cluster.world.machine(BigInt(node)).disk.hang();
       cluster.put(cluster.member(1), "a", "2");
     });
-}
-
-/** Makes a member ignore one type of Raft message, which no cause check can detect. */
-function dropMessages(cluster: TestCluster, node: number, type: MessageType): void {
-  const handlers = cluster.world.network.networkOf(BigInt(node))!.handlers!;
-  const onMessage = handlers.onMessage.bind(handlers);
-  handlers.onMessage = (message, ...rest) => {
-    if (message.type !== type) onMessage(message, ...rest);
-  };
 }
 
 function corrupt(cluster: TestCluster, node: number): void {
