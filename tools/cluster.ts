@@ -1,5 +1,6 @@
 // `npm run cluster`: runs a local three-member cluster until Ctrl-C. Each member logs to its own
-// file. On a terminal, a status line shows the leader and each member's Raft position.
+// file. On a terminal, a status line shows the leader and each member's Raft position. With
+// `--demo`, it runs demo.ts instead.
 
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
@@ -7,6 +8,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { parseArgs } from "node:util";
 import { type ClusterMember, ProcessCluster } from "../test/support/process-cluster.ts";
 import { build } from "./build.ts";
+import { runDemo } from "./demo.ts";
 import { ROOT } from "./paths.ts";
 
 const DEFAULT_PORT = 2379;
@@ -14,8 +16,9 @@ const POLL_INTERVAL_MS = 500;
 /** A member that has not shut down by then is killed. */
 const SHUTDOWN_TIMEOUT_MS = 15_000;
 
-const { port, dataDir } = parseOptions();
+const { port, dataDir, isDemo } = parseOptions();
 await build();
+if (isDemo) process.exit(await runDemo());
 
 const isTerminal = process.stderr.isTTY === true;
 let isStopping = false;
@@ -50,21 +53,24 @@ while (!members.every(({ isStopped }) => isStopped)) {
 if (!isStopping) process.exit(1);
 
 /** `--port` is the first of six consecutive ports. */
-function parseOptions(): { port: number; dataDir: string } {
+function parseOptions(): { port: number; dataDir: string; isDemo: boolean } {
   const { values } = parseArgs({
     options: {
-      port: { type: "string", default: `${DEFAULT_PORT}` },
+      port: { type: "string" },
       "data-dir": { type: "string" },
+      demo: { type: "boolean" },
     },
   });
-  if (!/^\d+$/.test(values.port)) {
+  const isDemo = values.demo === true;
+  if (!/^\d+$/.test(values.port ?? "0") || (isDemo && Object.keys(values).length > 1)) {
     console.error("usage: npm run cluster -- [--port 2379] [--data-dir DIRECTORY]");
+    console.error("       npm run cluster -- --demo");
     process.exit(2);
   }
-  const port = Number(values.port);
+  const port = Number(values.port ?? DEFAULT_PORT);
   // A cluster's data contains its ports, so each port gets its own default directory.
   const name = port === DEFAULT_PORT ? "cluster.etcd" : `cluster-${port}.etcd`;
-  return { port, dataDir: values["data-dir"] ?? join(ROOT, name) };
+  return { port, dataDir: values["data-dir"] ?? join(ROOT, name), isDemo };
 }
 
 async function reportExit(member: ClusterMember): Promise<void> {

@@ -111,6 +111,7 @@ const JOBS: readonly Job[] = [
       "qemu-aarch64-static": "qemu-user-static",
     },
   },
+  { name: "demo", command: `${E2E} demo` },
   { name: "package", command: `${E2E} package` },
   { name: "console-million", command: `${E2E} console --million`, needs: CHROMIUM },
   {
