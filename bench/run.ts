@@ -11,7 +11,7 @@ import { ETCD_VERSION } from "../src/base/etcd-version.ts";
 import { TYPESCRIPT_ARGS } from "../tools/paths.ts";
 import { hostArchitecture, runtimeFile } from "../tools/release/binaries.ts";
 import { stockBinaries } from "../tools/stock.ts";
-import { renderTable, updateReport } from "./analysis/report.ts";
+import { renderMissedTargets, renderTable, updateReport } from "./analysis/report.ts";
 import type { StoredRow } from "./analysis/results.ts";
 import { type Bench, type Row, rowsFor } from "./analysis/rows.ts";
 import { alternateLoads, warmUp } from "./harness/loads.ts";
@@ -76,12 +76,16 @@ const ROUND_SECONDS: Record<string, number> = { "real-loads": 3, "kubernetes-mix
 
 /** Arguments that select several groups. */
 const SUITES: Record<string, readonly string[]> = {
+  summary: ["real-loads", "kubernetes-mix", "objects-cluster", "first-puts"],
   headline: ["put", "txn", "range", "replication"],
   "kubernetes-objects": TOPOLOGIES.map(({ group }) => group),
   cold: ["first-puts", "new-cluster", "index-rebuild"],
   cluster: ["replication", "failover", "catch-up", "latency"],
   maintenance: ["reads", "parallel-reads", "million", "revisions", "defragmentation", "compaction"],
 };
+
+/** The rows of `real-loads` that the summary in RESULTS.md shows. */
+const SUMMARY_LOADS = ["2kb", "idle-tls"];
 
 /** Groups that run only when named, because they need extra tools, time or disk space. */
 const OPT_IN_GROUPS = ["kubernetes", "scale", "sustained", "gray-failures"];
@@ -148,7 +152,7 @@ async function main(): Promise<void> {
   const rounds = Number(option("--rounds") ?? 5);
   const secondsOption = option("--seconds");
   const realLoads = {
-    rows: option("--rows")?.split(","),
+    rows: option("--rows")?.split(",") ?? (args.includes("summary") ? SUMMARY_LOADS : undefined),
     ageSeconds: Number(option("--age") ?? 120),
   };
   let binariesDir = option("--binaries");
@@ -176,6 +180,7 @@ async function main(): Promise<void> {
       }
     }
     process.stdout.write(`${results[0]?.environment}\n\n${renderTable(results)}`);
+    process.stdout.write(`\n${renderMissedTargets(results)}`);
   } finally {
     rmSync(directory, { recursive: true, force: true });
   }

@@ -22,40 +22,59 @@ const isGrayRow = ({ group }: StoredRow): boolean => group === "gray-failures";
 const isRealLoadRow = ({ group }: StoredRow): boolean =>
   group === "real-loads" || group === "kubernetes-mix";
 
-/** Groups left out of the table: their baseline is not etcd, or they have a row for every RPC. */
-const DATA_ONLY_GROUPS = ["cli", "stalls"];
+/** The baseline of this group is an empty Node.js script. */
+const NOT_COMPARED_GROUP = "cli";
+/** This group has a workload for every RPC, so only those that are behind etcd are shown. */
+const PER_RPC_GROUP = "stalls";
+/** Repeats another row, in order to check a second target. */
+const DUPLICATE_METRIC = "throughput, required minimum";
 
-const HEADLINE_WORKLOADS = [
-  "Put, 1 client",
-  "Put, 100 clients",
-  "Txn (compare and put), 100 clients",
-  "Linearizable range, 100 clients",
-  "Put, 100 clients, 3 members",
-  "Linearizable range, 100 clients, 3 members",
-];
+const IDLE = "Idle for 2 min after startup, peer TLS";
+const KUBERNETES = "Kubernetes with 25,000 nodes, mutual TLS";
 
-const CHARTS = [
-  { file: "throughput", metric: "throughput", title: "Throughput (higher is better)" },
-  { file: "latency", metric: "p99 latency", title: "p99 latency (lower is better)" },
+/**
+ * The table at the top of RESULTS.md. `npm run bench -- summary` must measure all of these rows.
+ * The chart on the project's front page shows those with `isCharted`, for which lower is better.
+ */
+const SUMMARY: readonly { label: string; workload: string; metric: string; isCharted?: true }[] = [
+  { label: "Idle", workload: IDLE, metric: "RSS", isCharted: true },
+  { label: "Idle", workload: IDLE, metric: "CPU per second", isCharted: true },
   {
-    file: "cpu",
-    metric: "CPU per request",
-    title: "Server CPU time per request (lower is better)",
+    label: "20 updates/s of 2 KB",
+    workload: "20 updates/s of 2 KB",
+    metric: "CPU per write",
+    isCharted: true,
+  },
+  {
+    label: "The writes of 25,000 Kubernetes nodes",
+    workload: KUBERNETES,
+    metric: "CPU per write",
+    isCharted: true,
+  },
+  {
+    label: "The writes of 25,000 Kubernetes nodes",
+    workload: KUBERNETES,
+    metric: "p99 write latency",
+  },
+  ...["500 B", "10 KB", "100 KB"].flatMap((size) => {
+    const [label, workload] = [`Updates of ${size}, unlimited rate`, `Update, ${size}, 3 members`];
+    return [
+      { label, workload, metric: "throughput" },
+      { label, workload, metric: "CPU per request", isCharted: true as const },
+      { label, workload, metric: "p99 latency" },
+    ];
+  }),
+  {
+    label: "Lists of 500 × 10 KB, unlimited rate",
+    workload: "List of 500 × 10 KB, 3 members",
+    metric: "throughput",
+  },
+  {
+    label: "One member: startup and 1,000 puts",
+    workload: "Startup and 1,000 sequential puts",
+    metric: "CPU time",
   },
 ];
-
-interface Chart {
-  readonly title: string;
-  readonly conditions: string;
-  /** If true, all of etcd's bars have the same length, because the workloads differ too much. */
-  readonly isRelative?: boolean;
-}
-
-const OBJECTS_CHART: Chart = {
-  title: "Throughput with Kubernetes objects (higher is better)",
-  conditions: "Mutual TLS, three watchers. Bars are relative to etcd.",
-  isRelative: true,
-};
 
 const pathOf = (name: string): URL => new URL(`../${name}`, import.meta.url);
 const read = (name: string): string => readFileSync(pathOf(name), "utf8");
@@ -73,38 +92,35 @@ export function updateReport(fresh: readonly StoredRow[]): void {
 /** Returns the contents of the generated files, by path relative to bench/. */
 export function generateFiles(): Map<string, string> {
   const rows = parseResults(read("results.tsv"));
-  const objects = rows.filter(isObjectsRow);
+  const summary = SUMMARY.map(({ label, workload, metric, isCharted }) => {
+    const row = rows.find((row) => row.workload === workload && row.metric === metric);
+    if (row === undefined) throw new Error(`results.tsv has no row for ${workload}: ${metric}`);
+    return { ...row, workload: label, isCharted };
+  });
+  const sustained = rows.filter((row) => isSustainedRow(row) && row.metric !== DUPLICATE_METRIC);
   const page = read("RESULTS.md")
+    .replace(section("summary"), () => renderTable(summary))
     .replace(section("real-loads"), () => renderTable(rows.filter(isRealLoadRow)))
-    .replace(section("objects"), () => renderObjectsTable(objects))
-    .replace(section("sustained"), () => renderTable(rows.filter(isSustainedRow)))
+    .replace(section("objects"), () => renderObjectsTable(rows.filter(isObjectsRow)))
+    .replace(section("sustained"), () => renderTable(sustained))
     .replace(section("gray-failures"), () => renderTable(rows.filter(isGrayRow)))
     .replace(section("results"), () => renderTable(selectRows(rows)));
-  const files = new Map([["RESULTS.md", page]]);
-  const rates = objects.filter(
-    (row) => row.metric === "throughput" && !row.workload.includes("RTT"),
-  );
-  files.set("charts/kubernetes-objects.svg", renderChart(OBJECTS_CHART, rates));
-  for (const { file, metric, title } of CHARTS) {
-    const bars = HEADLINE_WORKLOADS.flatMap((workload) =>
-      rows.filter((row) => row.workload === workload && row.metric === metric),
-    );
-    files.set(`charts/${file}.svg`, renderChart({ title, conditions: "256-byte values." }, bars));
-  }
+  const files = new Map([
+    ["RESULTS.md", page],
+    ["charts/summary.svg", renderChart(summary.filter(({ isCharted }) => isCharted))],
+  ]);
   const plotted = rows.findLast(({ group }) => group.startsWith("sustained unlimited"));
   const chart =
-    plotted && renderSustainedChart(`${plotted.environment}. Measured ${plotted.date}.`);
+    plotted && renderSustainedChart(`${plotted.environment}. Commit ${plotted.commit}.`);
   if (chart !== undefined) files.set("charts/sustained.svg", chart);
   return files;
 }
 
-/**
- * Selects each workload's primary metric, and every metric that trails etcd or misses its target.
- */
+/** Selects each workload's primary metric, and every metric in which Quorate is behind etcd. */
 export function selectRows(rows: readonly StoredRow[]): StoredRow[] {
   const compared = rows.filter(
     (row) =>
-      !DATA_ONLY_GROUPS.includes(row.group) &&
+      row.group !== NOT_COMPARED_GROUP &&
       !isObjectsRow(row) &&
       !isSustainedRow(row) &&
       !isGrayRow(row) &&
@@ -113,11 +129,12 @@ export function selectRows(rows: readonly StoredRow[]): StoredRow[] {
   );
   return compared.filter(
     (row, index) =>
-      row.workload !== compared[index - 1]?.workload || isBehind(row) || row.missesTarget,
+      isBehind(row) ||
+      (row.workload !== compared[index - 1]?.workload && row.group !== PER_RPC_GROUP),
   );
 }
 
-function isBehind({ unit, baseline, quorate }: Row): boolean {
+export function isBehind({ unit, baseline, quorate }: Row): boolean {
   return unit.endsWith("/s") ? quorate < baseline : quorate > baseline;
 }
 
@@ -129,8 +146,6 @@ function formatRatio({ baseline, quorate }: Row): string {
 
 const ratioCell = (row: Row): string =>
   isBehind(row) ? `**${formatRatio(row)} (behind)**` : formatRatio(row);
-const targetCell = (row: Row): string =>
-  row.missesTarget ? `**${row.target} (missed)**` : row.target;
 const markdownTable = (lines: readonly string[][]): string =>
   lines.map((cells) => `| ${cells.join(" | ")} |\n`).join("");
 
@@ -142,12 +157,11 @@ function renderObjectsTable(rows: readonly StoredRow[]): string {
   const columns: [header: string, metric: string, format: (row: StoredRow) => string][] = [
     ["Throughput", "throughput", both],
     ["CPU per request", "CPU per request", both],
-    ["CPU target", "CPU per request", targetCell],
     ["Main thread", "main-thread CPU", value],
     ["Bare Node.js", "CPU of a bare Node.js server", value],
     ["p99 latency", "p99 latency", both],
     ["Peak RSS", "peak RSS", both],
-    ["Measured", "CPU per request", (row) => `${row.date} \`${row.commit}\``],
+    ["Commit", "CPU per request", (row) => `\`${row.commit}\``],
   ];
   const lines = [...new Set(rows.map((row) => row.workload))].map((workload) => [
     workload,
@@ -167,12 +181,21 @@ export function renderTable(rows: readonly StoredRow[]): string {
     formatValue(row.baseline, row.unit),
     formatValue(row.quorate, row.unit),
     ratioCell(row),
-    targetCell(row),
-    `${row.date} \`${row.commit}\``,
+    `\`${row.commit}\``,
   ]);
-  const header = ["Workload", "Metric", "etcd", "Quorate", "Quorate ÷ etcd", "Target", "Measured"];
-  const alignment = ["---", "---", "--:", "--:", "--:", "--:", "---"];
+  const header = ["Workload", "Metric", "etcd", "Quorate", "Quorate ÷ etcd", "Commit"];
+  const alignment = ["---", "---", "--:", "--:", "--:", "---"];
   return markdownTable([header, alignment, ...lines]) + rows.map(overloadWarning).join("");
+}
+
+/** Returns a line for each row that misses the project's own target, which RESULTS.md omits. */
+export function renderMissedTargets(rows: readonly Row[]): string {
+  return rows
+    .filter(({ missesTarget }) => missesTarget)
+    .map(
+      ({ workload, metric, target }) => `missed the target of ${target}: ${workload}, ${metric}\n`,
+    )
+    .join("");
 }
 
 /** Returns a paragraph if the row shows that a server fell behind a fixed rate, or else "". */
@@ -186,14 +209,17 @@ function overloadWarning({ workload, metric, baseline, quorate }: Row): string {
   return `\n**${problem}** These rows describe an overloaded host, not the cost at that rate.\n`;
 }
 
-/** Renders a horizontal bar chart. The background is opaque so that it works on dark pages too. */
-function renderChart({ title, conditions, isRelative }: Chart, rows: readonly StoredRow[]): string {
-  const [width, left, top, rowHeight, maxBarWidth] = [800, 316, 56, 48, 320];
+/**
+ * Renders a horizontal bar chart, in which all of etcd's bars have the same length. The background
+ * is opaque so that it works on dark pages too.
+ */
+function renderChart(rows: readonly StoredRow[]): string {
+  const title = "Memory and CPU time of three members (lower is better)";
+  const [width, left, top, rowHeight, maxBarWidth] = [800, 276, 56, 46, 380];
+  const small = ' font-size="11" fill="#59636e"';
   const colors = { etcd: "#8c959f", quorate: "#0969da" };
   const height = top + rows.length * rowHeight + 44;
-  const lengthsOf = ({ baseline, quorate }: Row): [number, number] =>
-    isRelative ? [1, quorate / baseline] : [baseline, quorate];
-  const scale = maxBarWidth / Math.max(...rows.flatMap(lengthsOf));
+  const scale = maxBarWidth / Math.max(1, ...rows.map((row) => row.quorate / row.baseline));
   const text = (x: number, y: number, content: string, attributes = ""): string =>
     `<text x="${x}" y="${y}"${attributes}>${content.replaceAll("<", "&lt;")}</text>`;
   const bar = (x: number, y: number, length: number, color: string, label: string): string =>
@@ -201,18 +227,17 @@ function renderChart({ title, conditions, isRelative }: Chart, rows: readonly St
     text(x + length + 6, y + 13, label);
   const bars = rows.flatMap((row, index) => {
     const y = top + index * rowHeight;
-    const [baseline, quorate] = lengthsOf(row);
     const label = `${formatValue(row.quorate, row.unit)} (${formatRatio(row)})`;
     return [
-      text(left - 12, y + 22, row.workload, ' text-anchor="end"'),
-      bar(left, y, Math.ceil(baseline * scale), colors.etcd, formatValue(row.baseline, row.unit)),
-      bar(left, y + 18, Math.ceil(quorate * scale), colors.quorate, label),
+      text(left - 12, y + 14, row.workload, ' text-anchor="end"'),
+      text(left - 12, y + 30, row.metric, ` text-anchor="end"${small}`),
+      bar(left, y, Math.ceil(scale), colors.etcd, formatValue(row.baseline, row.unit)),
+      bar(left, y + 18, Math.ceil((row.quorate / row.baseline) * scale), colors.quorate, label),
     ];
   });
-  const distinct = (field: "environment" | "date"): string =>
+  const distinct = (field: "environment" | "commit"): string =>
     [...new Set(rows.map((row) => row[field]))].join("; ");
-  const footnote = `${conditions} Servers and clients share one host. Measured ${distinct("date")}.`;
-  const small = ' font-size="11" fill="#59636e"';
+  const footnote = `Sums over the members, which share one host with the clients. Commit ${distinct("commit")}.`;
   return `<svg xmlns="http://www.w3.org/2000/svg" width="${width}" height="${height}" viewBox="0 0 ${width} ${height}" role="img" font-family="Helvetica, Arial, sans-serif" font-size="13" fill="#1f2328">
 <title>${title}</title>
 <rect width="${width}" height="${height}" rx="6" fill="#fff"/>

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
-import { generateFiles, renderTable, selectRows } from "./report.ts";
+import { generateFiles, isBehind, renderMissedTargets, renderTable, selectRows } from "./report.ts";
 import { formatResults, mergeResults, parseResults, type StoredRow } from "./results.ts";
 import { rowsFor, SHORTFALL } from "./rows.ts";
 
@@ -31,10 +31,21 @@ test("results survive a round trip, including a missing baseline and a missed ta
   assert.deepEqual(parseResults(formatResults(rows)), rows);
 });
 
-test("the table omits a secondary metric unless it is behind etcd or misses its target", () => {
+test("the table omits a secondary metric unless it is behind etcd", () => {
   const behind = row("Put", "RSS", "MB", 2);
   const missed = row("Put", "CPU per request", "µs", 0.5, { maxRatio: 0.4 });
-  assert.deepEqual(selectRows([PUT, PUT_P99, behind, missed, RANGE]), [PUT, behind, missed, RANGE]);
+  assert.deepEqual(selectRows([PUT, PUT_P99, behind, missed, RANGE]), [PUT, behind, RANGE]);
+  assert.equal(
+    renderMissedTargets([PUT, behind, missed]),
+    "missed the target of ≤ 0.4×: Put, CPU per request\n",
+  );
+});
+
+test("RESULTS.md shows every row in which Quorate is behind etcd", () => {
+  const rows = parseResults(readFileSync(new URL("../results.tsv", import.meta.url), "utf8"));
+  const behind = rows.filter((row) => row.group !== "cli" && isBehind(row));
+  const [, details] = generateFiles().get("RESULTS.md")!.split("<!-- BEGIN real-loads");
+  assert.equal(details!.match(/\(behind\)/g)!.length, behind.length);
 });
 
 test("the table names each server that did not sustain the offered rate", () => {

@@ -1,4 +1,4 @@
-// Tunes V8's garbage collector for a server workload. bench/RESULTS.md shows what each of the three
+// Tunes V8's garbage collector for a server workload. bench/STUDIES.md shows what each of the three
 // adjustments saves.
 //
 // 1. The heap may double between full collections, like Go's GOGC=100, and a small heap may grow by
