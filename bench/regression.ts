@@ -1,6 +1,7 @@
-// Entry point of `npm run bench:regression [-- --baseline COMMIT] [--rounds N]`. Compares the
-// working tree's CPU time per operation with a baseline commit's, and exits with status 1 on a
-// regression. README.md says when to move the baseline.
+// Compares the working tree's CPU time per operation with a baseline commit's, and exits with
+// status 1 on a regression. README.md says when to move the baseline.
+//
+//     node --import ./tools/register.js bench/regression.ts [--baseline COMMIT] [--rounds N]
 //
 // Every round starts new processes, because V8 optimizes each process a little differently, so
 // measurements of one process are not independent. The workloads of a round share a process, as in
@@ -11,6 +12,7 @@ import { mkdirSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { parseArgs } from "node:util";
+import { build } from "../tools/build.ts";
 import { ROOT } from "../tools/paths.ts";
 import { compareRatios } from "./analysis/regression-verdict.ts";
 import { apiServerFlags } from "./harness/api-servers.ts";
@@ -128,6 +130,7 @@ async function main(): Promise<void> {
   });
   const roundCount = Number(values.rounds);
   if (!Number.isInteger(roundCount) || roundCount < 2) throw new Error("--rounds needs 2 or more");
+  await build();
   const directory = mkdtempSync(join(tmpdir(), "quorate-bench-regression-"));
   try {
     const tools = buildTools(directory);

@@ -1,5 +1,7 @@
-# `npm run lint:proto` lints these files and checks them for breaking changes against baseline.binpb,
-# which works without Git history. Run `npm run gen:baseline` to accept the current definitions.
+# `npm run lint` lints these files and checks them for breaking changes against baseline.binpb,
+# which works without Git history. To accept the current definitions, run
+#
+#     npx buf build proto --exclude-source-info --output proto/baseline.binpb
 version: v2
 lint:
   use:

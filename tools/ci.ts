@@ -53,10 +53,10 @@ async function runOtherRuntimes(): Promise<void> {
 async function runProcessTests(): Promise<void> {
   // The smaller jobs use less than one core each, so they run alongside the integration tests.
   const smallerJobs = runner.run(CONSOLE).then(runOtherRuntimes);
-  await Promise.all([foreground("integration", "npm run test:integration"), smallerJobs]);
+  await Promise.all([foreground("integration", "npm test -- --tier integration"), smallerJobs]);
   await stockBuilt;
   // No other tests run meanwhile, because the golden transcripts have deadlines of one second.
-  await foreground("compat", "npm run test:compat");
+  await foreground("compat", "npm test -- --tier compat");
 }
 
 async function runCpuBoundJobs(): Promise<void> {

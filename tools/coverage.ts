@@ -1,5 +1,7 @@
-// `npm run coverage [-- PATH...]`: runs tests under c8 and prints the coverage per source folder.
-// The HTML report is written to reports/coverage/index.html.
+// Runs tests under c8 and prints the coverage per source folder. The HTML report is written to
+// reports/coverage/index.html.
+//
+//     node --import ./tools/register.js tools/coverage.ts [PATH...]
 //
 // Only code that runs inside a test process is measured. The binaries that tests start are bundles,
 // so the numbers understate the coverage of src/cmd and src/daemon.

@@ -18,6 +18,7 @@ import {
 
 const LONG_TIMEOUT = "QUORATE_TEST_MINUTES=60";
 const FULL = `QUORATE_TEST_FULL=1 ${LONG_TIMEOUT}`;
+const RUN = "node --import ./tools/register.js";
 const E2E = "npm run test:e2e --";
 const PROGRAMS = "dist/nightly-programs";
 const RELEASE_E2E = `QUORATE_PROGRAMS=$PWD/${PROGRAMS} ${E2E}`;
@@ -31,7 +32,7 @@ const JOBS: readonly Job[] = [
     command: `${RELEASE_E2E} parity --seeds 20`,
     needs: { curl: "curl", nft: "nftables", strace: "strace" },
   },
-  { name: "compat-full", command: `${FULL} npm run test:compat` },
+  { name: "compat-full", command: `${FULL} npm test -- --tier compat` },
   { name: "etcd-tests", command: `${RELEASE_E2E} etcd-tests`, needs: IPROUTE },
   { name: "etcd-robustness", command: `${RELEASE_E2E} robustness`, needs: IPROUTE },
   {
@@ -76,14 +77,14 @@ const JOBS: readonly Job[] = [
       umoci: "umoci",
     },
   },
-  { name: "coverage", command: `${LONG_TIMEOUT} npm run coverage` },
+  { name: "coverage", command: `${LONG_TIMEOUT} ${RUN} tools/coverage.ts` },
   {
     name: "newest-node-full",
-    command: `${FULL} ${WITH_NEWEST_NODE} bash -c 'npm test && npm run test:integration'`,
+    command: `${FULL} ${WITH_NEWEST_NODE} bash -c 'npm test && npm test -- --tier integration'`,
   },
   { name: "embedded-node-full", command: `${FULL} ${WITH_EMBEDDED_NODE} npm test` },
-  { name: "cpu-regression", command: `${WITH_EMBEDDED_NODE} npm run bench:regression` },
-  { name: "fuzz", command: "npm run fuzz -- --seconds 60" },
+  { name: "cpu-regression", command: `${WITH_EMBEDDED_NODE} ${RUN} bench/regression.ts` },
+  { name: "fuzz", command: `${RUN} test/fuzz/run.ts --seconds 60` },
   { name: "simulator", command: "npm run sim -- --minutes 15 --quiet" },
   { name: "simulator-mutants", command: "npm run sim -- --mutants" },
   {

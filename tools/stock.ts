@@ -3,7 +3,7 @@
 //
 //   npm run -s stock                  every set in SETS
 //   npm run -s stock -- --only 3.7    one set (repeatable)
-//   npm run -s stock -- --compat      the sets that `npm run test:compat` needs
+//   npm run -s stock -- --compat      the sets that `npm test -- --tier compat` needs
 //   npm run -s stock -- --list        print the paths without building
 //
 // Binaries are cached in $QUORATE_STOCK_DIR, by default <tmp>/quorate-stock. The folder name of a

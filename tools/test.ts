@@ -1,10 +1,10 @@
 // Runs tests from source with `node:test`. test/README.md describes the tiers.
 //
 //     npm test                          the unit tier
-//     npm run test:integration          the integration tier
-//     npm run test:compat               the compatibility tier
+//     npm test -- --tier integration    the integration tier
+//     npm test -- --tier compat         the compatibility tier
 //     npm test -- PATH... [-t PATTERN]  test files whose path starts with PATH, in any tier
-//     npm run test:watch -- PATH...     the same, again after every change
+//     npm test -- --watch PATH...       the same, again after every change
 
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";

@@ -1,6 +1,6 @@
 // Coverage-guided fuzzing with Jazzer.js (libFuzzer). See README.md in this folder.
 //
-//   npm run fuzz -- [--seconds 600] [TARGET ...]
+//   node --import ./tools/register.js test/fuzz/run.ts [--seconds 600] [TARGET ...]
 
 import { execFileSync, spawnSync } from "node:child_process";
 import { cpSync, existsSync, mkdirSync, writeFileSync } from "node:fs";

@@ -1,5 +1,5 @@
 // The package's public API: `import { connect } from "quorate-client"`.
-// `npm run reference` fails when a signature names a type that is not exported here.
+// `npm run reference --prefix tools/lint` fails when a signature names a type that is not exported.
 
 export type {
   Auth,
