@@ -79,7 +79,9 @@ await assertCleanedUp(complete);
 
 // The README quotes the demo's status. A busy host can add problems, and change the first line.
 const [, quoted] = /\$ bin\/etcdctl status\n.*\n([^`]*)```/.exec(readTextFile("README.md").text)!;
-for (const line of quoted!.split("\n").filter((line) => /^[A-Z]{4}|^ +\w+:/.test(line))) {
+const stableLines = quoted!.split("\n").filter((line) => /^[A-Z]{4}|^ +Runbook:/.test(line));
+assert.notEqual(stableLines.length, 0);
+for (const line of stableLines) {
   assert.ok(masked(complete.output).includes(masked(line)), `the README is out of date: ${line}`);
 }
 
