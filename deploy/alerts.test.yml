@@ -408,6 +408,8 @@ tests:
         values: 20000x30
       - series: 'quorate_leadership_transfers_total{job="etcd", instance="n1", reason="slow-disk"}'
         values: 0x5 1x25
+      - series: 'quorate_leadership_transfers_total{job="etcd", instance="n2", reason="priority"}'
+        values: 0x5 1x25
     alert_rule_test:
       - alertname: EtcdLeaderLeftBadDisk
         eval_time: 7m
@@ -554,6 +556,8 @@ tests:
       - { series: 'quorate_setting_info{job="etcd", instance="n2", flag="pre-vote", value="true"}', values: 1x70 }
       - { series: 'quorate_setting_info{job="etcd", instance="n1", flag="max-txn-ops", value="128"}', values: 1x70 }
       - { series: 'quorate_setting_info{job="etcd", instance="n2", flag="max-txn-ops", value="64"}', values: 1x70 }
+      - { series: 'quorate_setting_info{job="etcd", instance="n1", flag="election-timeout", value="1000"}', values: 1x70 }
+      - { series: 'quorate_setting_info{job="etcd", instance="n2", flag="election-timeout", value="5000"}', values: 1x70 }
     alert_rule_test:
       - alertname: EtcdMemberRepaired
         eval_time: 10m

@@ -151,7 +151,11 @@ groups:
           summary: "{{ $labels.instance }} has crashed or been killed {{ $value }} times recently."
           runbook_url: docs/runbooks/member-down.md
       - alert: EtcdConfigDrift
-        expr: count by (job, flag) (count by (job, flag, value) (quorate_setting_info)) > 1
+        # An arbiter may have longer timeouts. Only "etcdctl status" can tell that from drift.
+        expr: |
+          count by (job, flag) (count by (job, flag, value) (
+            quorate_setting_info{flag!~"election-timeout|heartbeat-interval"}
+          )) > 1
         for: 1h
         labels: { severity: warning }
         annotations:
@@ -358,7 +362,7 @@ groups:
           summary: The p99 WAL fsync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}.
           runbook_url: docs/runbooks/slow-disk.md
       - alert: EtcdLeaderLeftBadDisk
-        expr: increase(quorate_leadership_transfers_total[15m]) > 0
+        expr: increase(quorate_leadership_transfers_total{reason=~".+-disk"}[15m]) > 0
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has given up leadership ({{ $labels.reason }})."

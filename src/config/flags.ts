@@ -153,6 +153,19 @@ class MemberSection {
     1000,
     "Milliseconds without a heartbeat before an election. At least five heartbeat intervals.",
   );
+  readonly leaderPriority: MemberFlag<number> = flag(
+    "leader-priority",
+    int,
+    0,
+    "Leadership moves to the healthy member with the highest priority. May be negative.",
+  );
+  readonly autoLeaderTransfer: MemberFlag<boolean> = flag(
+    "auto-leader-transfer",
+    bool,
+    true,
+    "Transfer leadership to a member that has a better disk, reaches more members, or has a " +
+      "higher priority.",
+  );
   readonly initialElectionTickAdvance: MemberFlag<boolean> = flag(
     "initial-election-tick-advance",
     bool,

@@ -271,7 +271,7 @@ test("after the leader has exited, a member with a longer election timeout campa
       { id, electionTicks, preVote: true },
     );
     raft.step(message({ type: MessageType.MsgHeartbeat, from: 3n, to: id, term: 1 }));
-    raft.reportGone(3n);
+    raft.reportLeaderGone(/* rank */ Number(id) - 1);
     let ticks = 0;
     for (; raft.role === "follower"; ticks++) raft.tick();
     return ticks;

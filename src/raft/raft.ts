@@ -179,10 +179,13 @@ export class Raft {
     if (this.#core.role === "leader" && member !== undefined) handleUnreachable(member);
   }
 
-  /** Reports that `id` has exited (connecting to it fails with ECONNREFUSED) or was removed. */
-  reportGone(id: bigint): void {
+  /**
+   * Reports that the leader has exited (connecting to it fails with ECONNREFUSED) or was removed.
+   * `rank` is the number of voters that should campaign before this one.
+   */
+  reportLeaderGone(rank: number): void {
     const { role, lead } = this.#core;
-    if (role === "follower" && id === lead) handleLeaderGone(this.#core);
+    if (role === "follower" && lead !== 0n) handleLeaderGone(this.#core, rank);
   }
 
   /**

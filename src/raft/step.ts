@@ -251,15 +251,14 @@ export function tickElection(core: Core): void {
 /**
  * Implements fast failover. If the leader has exited (connecting to it fails with ECONNREFUSED) or
  * was removed, its lease is void and followers need not wait for the election timeout. Voters
- * campaign one after another in ID order, to avoid a split vote. The voter with the lowest ID waits
- * too, to let the others detect the failure. The waits scale with the election timeout, because
- * operators raise it on a member that should not lead. Any message from the leader cancels the
- * campaign, and PreVote makes a false positive harmless.
+ * campaign one after another, in the order of their `rank`, to avoid a split vote. The voter with
+ * rank 0 waits too, to let the others detect the failure. The waits scale with the election
+ * timeout, which is also the time that an operator allows for the network. Any message from the
+ * leader cancels the campaign, and PreVote makes a false positive harmless.
  */
-export function handleLeaderGone(core: Core): void {
+export function handleLeaderGone(core: Core, rank: number): void {
   const { electionTicks, preVote } = core.options;
   if (!preVote || core.electionElapsed >= electionTicks || !isPromotable(core)) return;
-  const rank = core.tracker.voters().filter(({ id }) => id < core.id && id !== core.lead).length;
   // Expire the lease. Then campaign after 1, 3, 5, … tenths of the timeout, depending on the rank.
   const waitTicks = (1 + 2 * rank) * Math.ceil(electionTicks / 10);
   core.electionElapsed = electionTicks;

@@ -96,6 +96,8 @@ export interface TestOptions {
   readonly snapshotBytes?: number | undefined;
   /** The maximum size of the applied log entries that stay in memory. Default: 16 MiB. */
   readonly catchupBytes?: number | undefined;
+  /** Limits every hold and backoff of leader placement. Default: up to an hour. */
+  readonly maxPlacementWaitMs?: number | undefined;
   /** Overrides the result of `debtAllowanceBytes`. */
   readonly debtAllowanceBytes?: number | undefined;
   /** Overrides the size of the bulk window. Writes that exceed it count as bulk writes. */

@@ -36,6 +36,7 @@ function member(handle: Handler, { clusterId = CLUSTER_ID, memberId = PEER_ID } 
       StartRepair: unexpected,
       RepairProgress: unexpected,
       Diagnostics: unexpected,
+      HoldLeadership: unexpected,
     },
   });
   return (request, done) => server.handle(request, done);

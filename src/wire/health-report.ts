@@ -9,6 +9,7 @@ import type {
   BackupHealth,
   HealthReport,
   MemberHealth,
+  MemberReport,
   Problem,
   RequestCounts,
   Resource,
@@ -107,14 +108,50 @@ export function requestTotals(members: readonly MemberHealth[]): RequestCounts {
 /** Limits the work and the output that a peer's malformed report can cause. */
 const MAX_SETTINGS = 50;
 
+/** Returns undefined if the report is missing, or has no such setting that is a number. */
+export function numericSetting(report: MemberReport | undefined, name: string): number | undefined {
+  const setting = report?.settings.slice(0, MAX_SETTINGS).find(({ flag }) => flag === name);
+  const value = Number(setting?.value);
+  return Number.isFinite(value) ? value : undefined;
+}
+
+/**
+ * Reports whether an election timeout keeps a member from leading, which is etcd's substitute for a
+ * priority. Raft waits for one to two timeouts, so the other member always campaigns first.
+ */
+export function isLongElectionTimeout(electionMs: number, otherMs: number): boolean {
+  return electionMs >= 2 * otherMs;
+}
+
+/** Returns the members whose election timeout is long compared to the shortest one. */
+export function withLongElectionTimeout<Member extends Pick<MemberHealth, "report">>(
+  members: readonly Member[],
+): Member[] {
+  const timeoutOf = ({ report }: Member) => numericSetting(report, "election-timeout");
+  const shortestMs = members.reduce((min, one) => Math.min(min, timeoutOf(one) ?? min), Infinity);
+  return members.filter((member) => isLongElectionTimeout(timeoutOf(member) ?? 0, shortestMs));
+}
+
+/** Returns the minority of the voters, if any, that an operator is keeping from leading. */
+function arbitersOf(members: readonly MemberHealth[]): MemberHealth[] {
+  const voters = members.filter(({ role }) => role !== "learner");
+  const arbiters = withLongElectionTimeout(voters);
+  return 2 * arbiters.length < voters.length ? arbiters : [];
+}
+
+const RAFT_TIMING_FLAGS: readonly string[] = ["election-timeout", "heartbeat-interval"];
+
 /**
  * Returns "--max-txn-ops is 128 on m1 and m2; 64 on m3" for each setting that differs between the
- * reachable members. A member whose version does not report a setting is left out.
+ * reachable members. A member whose version does not report a setting is left out, and so are the
+ * deliberately longer timeouts of an arbiter.
  */
 export function settingDifferences(members: readonly MemberHealth[]): string[] {
   const byFlag = new Map<string, Map<string, string[]>>();
+  const arbiters = arbitersOf(members);
   for (const member of members.filter(({ reachable }) => reachable)) {
     for (const { flag, value } of member.report?.settings.slice(0, MAX_SETTINGS) ?? []) {
+      if (arbiters.includes(member) && RAFT_TIMING_FLAGS.includes(flag)) continue;
       const namesByValue = byFlag.get(flag) ?? new Map<string, string[]>();
       namesByValue.set(value, [...(namesByValue.get(value) ?? []), displayName(member)]);
       byFlag.set(flag, namesByValue);

@@ -41,7 +41,6 @@ export class MembershipFixture {
   /** The state of members' data. Default: usable if the member is connected. */
   readonly copies: Map<bigint, CopyState> = new Map();
   readonly peerStatus = {
-    lastContact: (): undefined => undefined,
     checkCopies: (): Task<CopyStates> =>
       waitFor((resume) =>
         resume((id) => {

@@ -382,7 +382,7 @@ function raftMetrics(member: Member): Metric[] {
         m.heartbeatSendFailures,
       ],
       quorate_leadership_transfers_total: [
-        "Total times that this member gave up leadership because its disk was slow or stalled.",
+        "Total times that this member transferred leadership automatically, by reason.",
         m.leadershipTransfers,
       ],
       quorate_wal_entries_sent_total: [

@@ -173,6 +173,9 @@ function checkTimeouts(config: EtcdConfig): string | undefined {
 }
 
 function checkOtherSettings(config: EtcdConfig, log: Logger): string | undefined {
+  if (!Number.isSafeInteger(config.leaderPriority)) {
+    return `--leader-priority must be between ${Number.MIN_SAFE_INTEGER} and ${Number.MAX_SAFE_INTEGER}`;
+  }
   const mode = config.autoCompactionMode;
   if (mode === "") return "undefined auto-compaction-mode";
   if (mode !== "periodic" && mode !== "revision") {

@@ -12,6 +12,7 @@ import { Pacer } from "../../io/pacer.ts";
 import { TaskScope } from "../../io/task.ts";
 import { WatchableStore } from "../../state/watch/watchable-store.ts";
 import { WAL_RESERVE_BYTES } from "../../storage/disk-space.ts";
+import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
 import { HeaderTemplate } from "../../wire/kv-responses.ts";
 import type { InternalWriter } from "../admission/internal-write.ts";
 import type { ProcessMemory } from "../admission/memory-admission.ts";
@@ -23,11 +24,11 @@ import { type BackupHost, createBackup } from "../backup/subsystem.ts";
 import { guardIncarnation } from "../cluster/incarnation.ts";
 import { type ClusterSubsystem, createCluster } from "../cluster/subsystem.ts";
 import type { MemberCore } from "../core.ts";
-import { hasBadDisk } from "../disk/leader-disk-monitor.ts";
 import { createDiskHealth } from "../disk/subsystem.ts";
 import type { ProcessStats } from "../health/resources.ts";
 import { createHealth, type HealthSubsystem } from "../health/subsystem.ts";
 import { createIntegrity, type IntegritySubsystem } from "../integrity/subsystem.ts";
+import { LeaderPlacement } from "../leader/placement.ts";
 import { createLeases } from "../leases/subsystem.ts";
 import { createMaintenance, type MaintenanceSubsystem } from "../maintenance/subsystem.ts";
 import { Lifecycle, type MemberCallbacks, type Service } from "../member/lifecycle.ts";
@@ -138,12 +139,16 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
 
   const replication = createReplication(core);
   const { auth, reauthorizer, lockouts } = createAuth(core, { writer, hasher: deps.hasher });
+  const localReport = (): MemberReport => health.reporter.localReport();
   const cluster: ClusterSubsystem = createCluster(core, {
     replication,
     writer,
     auth,
-    localReport: () => health.reporter.localReport(),
-    hasBadDisk,
+    localReport,
+    placement: {
+      rankSuccessors: (ids, copyOf) => placement.rankSuccessors(ids, copyOf),
+      holdLeadership: () => placement.holdLeadership(),
+    },
     onPublished: () => {
       recordJoinAfterRestore(dataDir.records, log);
       health.stalls.onPublished();
@@ -152,6 +157,14 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   });
   const { peerStatus } = cluster;
   const diskHealth = createDiskHealth(core, { cluster, writer, events });
+  const placement: LeaderPlacement = new LeaderPlacement({
+    ...core,
+    diskHealth,
+    peerStatus,
+    leadership: cluster.leadership,
+    events,
+    localReport,
+  });
   const integrity: IntegritySubsystem = createIntegrity(core, {
     replication,
     writer,
@@ -255,6 +268,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     peerStatus,
     admission,
     diskHealth,
+    placement,
     integrity,
     snapshots,
     maintenance,
@@ -278,6 +292,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     flowControl: admission.flowControl,
     sender: snapshots.sender,
     diagnostics: health.diagnostics,
+    placement,
   });
   const peerRequests = new PeerRequests({
     ...core,
@@ -300,6 +315,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     configuredPeerUrls: options.initialCluster.get(options.name) ?? [],
     isRepairing,
     onHeartbeat: (senderId) => health.links.onHeartbeat(senderId),
+    failoverRank: () => placement.failoverRank(),
     handleRequest: (request, respond) => peerRequests.handle(request, respond),
     onRemoved: autoJoin ? () => autoJoin.evictionMonitor.onRemoved() : stopPermanently,
   });
@@ -308,6 +324,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     replication,
     cluster,
     diskHealth,
+    placement,
     integrity,
     admission,
     leases,

@@ -1,6 +1,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { LOCAL_ID, MembershipFixture } from "../../../test/support/membership-fixture.ts";
+import {
+  CLUSTER_ID,
+  LOCAL_ID,
+  MembershipFixture,
+} from "../../../test/support/membership-fixture.ts";
 import { silentLogger } from "../../base/log.ts";
 import { TaskScope } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
@@ -30,12 +34,13 @@ function stoppingLeader() {
     peerStatus: cluster.peerStatus,
     clock: cluster.clock,
     log: silentLogger,
-    network: { activeSinceMs: (id) => cluster.activeSinceMs.get(id) },
+    network: { activeSinceMs: (id) => cluster.activeSinceMs.get(id), request() {} },
     raft: raft as unknown as Raft,
     members: cluster.applied.state.members,
     memberId: LOCAL_ID,
+    clusterId: CLUSTER_ID,
     options: { electionMs: 1000, tickMs: 100, initialElectionTickAdvance: true, name: "m1" },
-    hasBadDisk: () => false,
+    placement: { rankSuccessors: (ids) => [...ids], holdLeadership() {} },
     wake() {},
   });
   tasks.spawn("shutdown", leadership.transferForShutdown());

@@ -1,17 +1,17 @@
 // Transfers leadership on an operator's request, at shutdown so that clients need not wait for an
-// election timeout, and away from a bad disk (disk/leader-disk-monitor.ts). Also shortens the wait
-// before the first election after startup.
+// election timeout, and to a better voter (leader/placement.ts). Also shortens the wait before the
+// first election after startup.
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network } from "../../io/io.ts";
-import { attemptRpc, sleep, type Task, type TaskScope } from "../../io/task.ts";
+import { all, attemptRpc, sleep, type Task, type TaskScope } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
-import { idText, type Members } from "../../state/members.ts";
+import { idText, type MemberRecord, type Members } from "../../state/members.ts";
 import { Errors } from "../../wire/errors.ts";
-import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
 import { Code, RpcError, RpcFailure } from "../../wire/status.ts";
 import { type MemberOptions, requestTimeoutMs } from "../options.ts";
-import { canStandIn, type PeerStatus } from "./peer-status.ts";
+import { callPeer } from "../peer-rpc.ts";
+import { type CopyStates, canStandIn, type PeerStatus, STATUS_TIMEOUT_MS } from "./peer-status.ts";
 
 /** How often, and for how long after startup, to check whether the peers are connected. */
 const PEERS_CHECK_MS = 50;
@@ -22,21 +22,27 @@ const timedOut: RpcError = new RpcError(
   "etcdserver: request timed out, leader transfer took too long",
 );
 
+/** `LeaderPlacement` implements and documents this. */
+export interface SuccessorPolicy {
+  rankSuccessors(ids: readonly bigint[], copyOf: CopyStates): bigint[];
+  holdLeadership(): void;
+}
+
 interface LeadershipDeps {
   readonly clock: Clock;
   readonly tasks: TaskScope;
   readonly log: Logger;
-  readonly network: Pick<Network, "activeSinceMs">;
+  readonly network: Pick<Network, "activeSinceMs" | "request">;
   readonly raft: Raft;
   readonly members: Members;
   readonly memberId: bigint;
+  readonly clusterId: bigint;
   readonly options: Pick<
     MemberOptions,
     "electionMs" | "tickMs" | "initialElectionTickAdvance" | "name"
   >;
-  readonly peerStatus: Pick<PeerStatus, "checkCopies" | "lastContact">;
-  /** Reports whether a member is known to have a disk that makes it a poor leader. */
-  readonly hasBadDisk: (report: MemberReport | undefined) => boolean;
+  readonly peerStatus: Pick<PeerStatus, "checkCopies">;
+  readonly placement: SuccessorPolicy;
   /** Notifies the Ready loop that Raft has work. */
   readonly wake: () => void;
 }
@@ -79,7 +85,7 @@ export class Leadership {
     const { log, raft, members, memberId, peerStatus } = this.#deps;
     const target = members.find(to);
     if (target === undefined || target.isLearner) throw new RpcFailure(Errors.BadLeaderTransferee);
-    const copyOf = yield* peerStatus.checkCopies();
+    const [copyOf] = yield* all([peerStatus.checkCopies(), this.#announceChoice(target)]);
     // Like etcd, try a member that does not respond. The transfer then times out.
     if (copyOf(to) !== "unknown" && !canStandIn(copyOf(to), copyOf(memberId))) {
       log.warn("rejecting leadership transfer; the transferee has no usable copy of the data", {
@@ -89,6 +95,17 @@ export class Leadership {
       throw new RpcFailure(Errors.BadLeaderTransferee);
     }
     yield* this.#transfer(to, () => raft.lead === to);
+  }
+
+  /** Asks the member that an operator has chosen to keep leadership, whatever its priority. */
+  *#announceChoice(peer: MemberRecord): Task {
+    const { network, memberId, placement } = this.#deps;
+    if (peer.id === memberId) placement.holdLeadership();
+    else if (network.activeSinceMs(peer.id) !== undefined) {
+      // Errors are ignored. An etcd member, for example, keeps leadership anyway.
+      const timeoutMs = STATUS_TIMEOUT_MS;
+      yield* callPeer(this.#deps, { peer, method: "HoldLeadership", request: {}, timeoutMs });
+    }
   }
 
   /**
@@ -134,9 +151,8 @@ export class Leadership {
   }
 
   /**
-   * Transfers leadership before shutdown, to the voter that has been connected the longest,
-   * preferably one with a good disk. If that voter also shuts down, the next voter is tried, so
-   * that stopping a whole cluster does not wait for a timeout.
+   * Transfers leadership before shutdown, to the best-ranked voter. If that voter also shuts down,
+   * the next voter is tried, so that stopping a whole cluster does not wait for a timeout.
    */
   *transferForShutdown(): Task {
     const { clock, log, raft, members, memberId, options } = this.#deps;
@@ -161,18 +177,13 @@ export class Leadership {
   }
 
   *#transferToAny(voters: readonly bigint[]): Task {
-    const { network, raft, memberId, peerStatus, hasBadDisk } = this.#deps;
+    const { network, raft, memberId, peerStatus, placement } = this.#deps;
     const copyOf = yield* peerStatus.checkCopies();
-    const usable = voters.filter((id) => canStandIn(copyOf(id), copyOf(memberId)));
-    const preferred = usable.filter((id) => !hasBadDisk(peerStatus.lastContact(id)?.report));
     // A quarantined member would ignore the transfer. Any other one could win the election anyway.
     const eligible = voters.filter((id) => copyOf(id) !== "quarantined");
     const hasOtherLeader = (): boolean => raft.lead !== memberId && raft.lead !== 0n;
     while (!hasOtherLeader()) {
-      const to =
-        this.#longestConnected(preferred) ??
-        this.#longestConnected(usable) ??
-        this.#longestConnected(eligible);
+      const [to] = placement.rankSuccessors(this.#longestConnectedFirst(eligible), copyOf);
       if (to === undefined) throw new RpcFailure(Errors.Unhealthy);
       const isComplete = (): boolean => {
         if (hasOtherLeader()) return true;
@@ -184,17 +195,12 @@ export class Leadership {
     }
   }
 
-  #longestConnected(voters: readonly bigint[]): bigint | undefined {
+  /** Returns the connected peers. Among equals, etcd's choice is the longest-connected one. */
+  #longestConnectedFirst(voters: readonly bigint[]): bigint[] {
     const { network, memberId } = this.#deps;
-    let longest: bigint | undefined;
-    let earliestMs = Number.POSITIVE_INFINITY;
-    for (const id of voters) {
-      const sinceMs = id === memberId ? undefined : network.activeSinceMs(id);
-      if (sinceMs === undefined || sinceMs >= earliestMs) continue;
-      longest = id;
-      earliestMs = sinceMs;
-    }
-    return longest;
+    return voters
+      .filter((id) => id !== memberId && network.activeSinceMs(id) !== undefined)
+      .sort((a, b) => network.activeSinceMs(a)! - network.activeSinceMs(b)!);
   }
 
   /**

@@ -121,6 +121,21 @@ export class PeerStatus {
   }
 
   /**
+   * Like `checkCopies`, but from the latest reports, so it is not for safety checks. A connected
+   * peer that has not reported yet counts as usable.
+   */
+  lastCopies(): CopyStates {
+    const { network, memberId, localReport } = this.#deps;
+    const local = localReport();
+    return (id) => {
+      if (id === memberId) return copyStateOf(local);
+      if (network.activeSinceMs(id) === undefined) return "unknown";
+      const report = this.#lastContacts.get(id)?.report;
+      return report === undefined ? "usable" : copyStateOf(report);
+    };
+  }
+
+  /**
    * Returns the timeline of each peer that responds and has continuous backup enabled. A timeline
    * is the ID of one history of the cluster (backup/timeline.ts), or "" if the peer has none yet.
    * `isComplete` is true if every peer has responded.

@@ -6,7 +6,7 @@ import type { InternalWriter } from "../admission/internal-write.ts";
 import type { Authentication } from "../auth/authentication.ts";
 import type { MemberCore } from "../core.ts";
 import type { ReplicationSubsystem } from "../replication/subsystem.ts";
-import { Leadership } from "./leadership.ts";
+import { Leadership, type SuccessorPolicy } from "./leadership.ts";
 import { LearnerPromotion } from "./learner-promotion.ts";
 import { Membership } from "./membership.ts";
 import { PeerStatus } from "./peer-status.ts";
@@ -28,13 +28,13 @@ interface ClusterSubsystemDeps {
   readonly writer: InternalWriter;
   readonly auth: Pick<Authentication, "hashOwnPassword">;
   readonly localReport: () => MemberReport;
-  readonly hasBadDisk: (report: MemberReport | undefined) => boolean;
+  readonly placement: SuccessorPolicy;
   readonly onPublished: () => void;
 }
 
 export function createCluster(core: MemberCore, deps: ClusterSubsystemDeps): ClusterSubsystem {
   const { options, raft, state } = core;
-  const { writer, auth, localReport, hasBadDisk, onPublished } = deps;
+  const { writer, auth, localReport, placement, onPublished } = deps;
   const { timeouts, appliedWait } = deps.replication;
   const versionMonitor = new VersionMonitor({
     ...core,
@@ -46,7 +46,7 @@ export function createCluster(core: MemberCore, deps: ClusterSubsystemDeps): Clu
   // An etcd member computes a hash in every compaction, and its feature gates are unknown to us.
   state.compaction.areHashesCompared = () =>
     options.compactHashCheckMs > 0 || peerStatus.hasEtcdPeer;
-  const leadership = new Leadership({ ...core, peerStatus, hasBadDisk });
+  const leadership = new Leadership({ ...core, peerStatus, placement });
   const reconfigCheck = options.strictReconfigCheck
     ? new ReconfigCheck({ ...core, peerStatus })
     : undefined;

@@ -1,7 +1,7 @@
 // Builds the detection of a bad disk, and the responses to it:
 //
 //   hung (disk-stall.ts)     ─► move the clients (client-shedding.ts) and leadership
-//   slow (disk-latency.ts)   ─► move leadership (leader-disk-monitor.ts)
+//   slow (disk-latency.ts)   ─► move leadership (leader/placement.ts)
 
 import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
 import type { InternalWriter } from "../admission/internal-write.ts";
@@ -11,7 +11,6 @@ import type { EventLog } from "../usage/event-log.ts";
 import { ClientShedding } from "./client-shedding.ts";
 import { DiskLatency } from "./disk-latency.ts";
 import { DiskStall } from "./disk-stall.ts";
-import { LeaderDiskMonitor } from "./leader-disk-monitor.ts";
 
 export interface DiskHealthSubsystem {
   readonly stall: DiskStall;
@@ -29,17 +28,12 @@ export interface DiskHealthSubsystem {
   respond(): void;
   report(): Pick<
     MemberReport,
-    | "walSyncMs"
-    | "gaveUpLeadership"
-    | "diskStalled"
-    | "sheddingClients"
-    | "diskStallMs"
-    | "longestDiskStallMs"
+    "walSyncMs" | "diskStalled" | "sheddingClients" | "diskStallMs" | "longestDiskStallMs"
   >;
 }
 
 interface DiskHealthSubsystemDeps {
-  readonly cluster: Pick<ClusterSubsystem, "peerStatus" | "leadership">;
+  readonly cluster: Pick<ClusterSubsystem, "peerStatus">;
   readonly writer: InternalWriter;
   readonly events: Pick<EventLog, "record">;
 }
@@ -50,7 +44,7 @@ export function createDiskHealth(
 ): DiskHealthSubsystem {
   const { clock, pauses, wal } = core;
   const { writer, events } = deps;
-  const { peerStatus, leadership } = deps.cluster;
+  const { peerStatus } = deps.cluster;
   const listeners = new Set<() => void>();
   const onChange = (): void => {
     for (const listener of [...listeners]) listener();
@@ -64,13 +58,6 @@ export function createDiskHealth(
     events,
     diskStall,
     onChange,
-  });
-  const leaderMonitor = new LeaderDiskMonitor({
-    ...core,
-    diskStall,
-    diskLatency,
-    peerStatus,
-    leadership,
   });
   return {
     stall: diskStall,
@@ -86,13 +73,9 @@ export function createDiskHealth(
       diskLatency.tick();
       diskStall.tick();
     },
-    respond() {
-      shedding.tick();
-      leaderMonitor.tick();
-    },
+    respond: () => shedding.tick(),
     report: () => ({
       walSyncMs: diskLatency.history(),
-      gaveUpLeadership: leaderMonitor.hasGivenUpLeadership,
       diskStalled: diskStall.isStalled,
       sheddingClients: shedding.isActive,
       diskStallMs: Math.round(diskStall.waitMs),

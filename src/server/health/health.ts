@@ -103,6 +103,7 @@ interface BackupStatus {
 export interface HealthSources {
   readonly admission: Pick<AdmissionSubsystem, "report" | "prefixQuotas" | "memory">;
   readonly diskHealth: Pick<DiskHealthSubsystem, "report" | "stall">;
+  readonly placement: { report(): Pick<MemberReport, "leaderPriority" | "gaveUpLeadership"> };
   readonly integrity: Pick<IntegritySubsystem, "report" | "consistency">;
   readonly snapshots: Pick<SnapshotSubsystem, "report">;
   readonly maintenance: Pick<MaintenanceSubsystem, "report">;
@@ -290,6 +291,7 @@ export class Health {
       settings: this.settings,
       ...admission.report(),
       ...diskHealth.report(),
+      ...this.#deps.placement.report(),
       ...integrity.report(),
       ...snapshots.report(),
       ...maintenance.report(),

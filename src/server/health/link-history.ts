@@ -169,6 +169,7 @@ export class LinkHistory {
       ),
       silentMs: isSilent ? Math.round(silentMs) : 0,
       responsiveMs: Math.ceil(responsiveMs),
+      responseAgeMs: Math.round(now.atMs - (this.#lastResponse?.atMs ?? now.atMs)),
       oneWay: isSilent && this.#hasFailedOneWay && now.atMs - this.heardAtMs < HEARD_WITHIN_MS,
       clockOffsetMs: isSilent ? 0 : this.#clockOffsetMs(now),
     };

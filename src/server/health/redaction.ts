@@ -149,6 +149,7 @@ const MEMBER_REPORT: Rules<MemberReport> = {
   longestDiskStallMs: "public",
   walSyncMs: "public",
   gaveUpLeadership: "public",
+  leaderPriority: "public",
   links: "public",
   starvedPercent: "public",
   settings: "public",

@@ -2,8 +2,8 @@
 // behave differently depending on which member they reach or which member leads.
 //
 // Settings that describe a host or that an operator may deliberately vary are left out: paths,
-// URLs, TLS files, logging, backups, scrubbing, log retention, and per-connection and per-user
-// limits. The values are public, because /metrics exports them.
+// URLs, TLS files, logging, backups, scrubbing, log retention, leader priority, and per-connection
+// and per-user limits. The values are public, because /metrics exports them.
 
 import { formatDurationMs } from "../../base/duration-text.ts";
 import type { Setting } from "../../wire/generated/messages/quorate.ts";
@@ -22,6 +22,7 @@ export function sharedSettings(options: MemberOptions, quotaBytes: number): Sett
     "heartbeat-interval": options.tickMs,
     "election-timeout": options.electionMs,
     "pre-vote": options.preVote,
+    "auto-leader-transfer": options.autoLeaderTransfer,
     "max-learners": options.maxLearners,
     "strict-reconfig-check": options.strictReconfigCheck,
     "auto-maintenance": options.autoMaintenance,

@@ -8,6 +8,7 @@ import type { Diagnostics } from "../health/diagnostics.ts";
 import type { LinkMonitor } from "../health/link-monitor.ts";
 import type { ConsistencyCheck } from "../integrity/consistency-check.ts";
 import { handleRepairProgress, handleStartRepair, type RepairSource } from "../integrity/repair.ts";
+import type { LeaderPlacement } from "../leader/placement.ts";
 import type { MaintenanceScheduler } from "../maintenance/scheduler.ts";
 import { type PeerMethod, type PeerRpcHandlers, PeerRpcServer } from "../peer-rpc.ts";
 
@@ -25,6 +26,7 @@ interface PeerMethodsDeps extends RepairSource {
   readonly maintenance: Pick<MaintenanceScheduler, "handleRetention">;
   readonly flowControl: Pick<FlowControl, "handlePressure">;
   readonly diagnostics: Pick<Diagnostics, "handleDiagnostics">;
+  readonly placement: Pick<LeaderPlacement, "holdLeadership">;
 }
 
 export function servePeerMethods(deps: PeerMethodsDeps): PeerRpcServer {
@@ -37,6 +39,10 @@ export function servePeerMethods(deps: PeerMethodsDeps): PeerRpcServer {
     StartRepair: (call) => handleStartRepair(deps, call),
     RepairProgress: (call) => handleRepairProgress(deps, call),
     Diagnostics: (call) => deps.diagnostics.handleDiagnostics(call),
+    HoldLeadership: (call) => {
+      deps.placement.holdLeadership();
+      call.respond({});
+    },
   };
   const unavailableReason = (method: PeerMethod): string | undefined =>
     deps.status.isQuarantined && !QUARANTINE_METHODS.includes(method)

@@ -13,6 +13,7 @@ import type { ClusterSubsystem } from "../cluster/subsystem.ts";
 import type { DiskHealthSubsystem } from "../disk/subsystem.ts";
 import type { HealthSubsystem } from "../health/subsystem.ts";
 import type { IntegritySubsystem } from "../integrity/subsystem.ts";
+import type { LeaderPlacement } from "../leader/placement.ts";
 import type { LeaseSubsystem } from "../leases/subsystem.ts";
 import type { MaintenanceSubsystem } from "../maintenance/subsystem.ts";
 import type { PauseMeter } from "../pause-meter.ts";
@@ -40,6 +41,7 @@ interface ReactionDeps {
   readonly replication: ReplicationSubsystem;
   readonly cluster: ClusterSubsystem;
   readonly diskHealth: DiskHealthSubsystem;
+  readonly placement: LeaderPlacement;
   readonly integrity: IntegritySubsystem;
   readonly admission: AdmissionSubsystem;
   readonly leases: LeaseSubsystem;
@@ -80,6 +82,7 @@ export class Reactions implements ApplyListener {
     if (this.#isQuarantined) return;
     if (diskHealth.stall.isStalled) replication.reads.expireDuringStall();
     diskHealth.respond();
+    this.#deps.placement.tick();
     admission.flowControl.tick();
   }
 
@@ -97,6 +100,7 @@ export class Reactions implements ApplyListener {
     if (lead === memberId) replication.timeouts.onElected();
     events.leaderChanged(lead, raft.term);
     health.elections.update();
+    this.#deps.placement.leaderChanged(lead);
     peers.leaderChanged();
     replication.reads.leaderChanged();
     replication.proposals.onLeaderKnown();

@@ -46,6 +46,7 @@ class Fixture {
     members.find = (id) => this.members.find((member) => member.id === id);
     members.all = () => this.members;
     this.peers = new Peers({
+      failoverRank: () => 0,
       clock: this.clock,
       metrics: this.metrics,
       network,

@@ -51,6 +51,8 @@ export interface PeersDeps {
   readonly isRepairing?: boolean;
   /** Called for each heartbeat, and for each response to one. */
   readonly onHeartbeat?: (senderId: bigint) => void;
+  /** Returns how many voters should campaign before this one if the leader is gone. */
+  readonly failoverRank: () => number;
   readonly handleRequest: (request: PeerRequest, respond: (response: PeerResponse) => void) => void;
   /** Called when this member has been removed from the cluster and must stop permanently. */
   readonly onRemoved: () => void;
@@ -183,7 +185,11 @@ export class Peers implements PeerHandlers {
     if (id === this.memberId) this.#deps.onRemoved();
     // Messages from the removed member are now ignored. Tell Raft, so that it does not wait for an
     // election timeout if that member was the leader.
-    else this.#raft.reportGone(id);
+    else this.#reportGone(id);
+  }
+
+  #reportGone(id: bigint): void {
+    if (id === this.#raft.lead) this.#raft.reportLeaderGone(this.#deps.failoverRank());
   }
 
   #logMember(text: string, fields: Record<string, unknown>): void {
@@ -320,7 +326,7 @@ export class Peers implements PeerHandlers {
 
   /** Called when all of a peer's URLs refuse connections, which means that the peer has exited. */
   onRefused(id: bigint): void {
-    if (!this.#isStopped) this.#raft.reportGone(id);
+    if (!this.#isStopped) this.#reportGone(id);
   }
 
   /** Called when a peer reports that this member was removed from the cluster. */

@@ -16,6 +16,8 @@ import { RepairProgressRequest_DESCRIPTOR } from "./descriptors/peer.ts";
 import { RepairProgressResponse_DESCRIPTOR } from "./descriptors/peer.ts";
 import { DiagnosticsRequest_DESCRIPTOR } from "./descriptors/peer.ts";
 import { DiagnosticsResponse_DESCRIPTOR } from "./descriptors/peer.ts";
+import { HoldLeadershipRequest_DESCRIPTOR } from "./descriptors/peer.ts";
+import { HoldLeadershipResponse_DESCRIPTOR } from "./descriptors/peer.ts";
 
 export interface PeerMethods {
   /** Measures the network and the clock offset between two members. Called periodically. */
@@ -34,6 +36,8 @@ export interface PeerMethods {
   readonly RepairProgress: { readonly request: typeof RepairProgressRequest_DESCRIPTOR; readonly response: typeof RepairProgressResponse_DESCRIPTOR };
   /** Returns one of the member's diagnostic reports, on behalf of a client. */
   readonly Diagnostics: { readonly request: typeof DiagnosticsRequest_DESCRIPTOR; readonly response: typeof DiagnosticsResponse_DESCRIPTOR };
+  /** Announces that an operator is moving leadership to the member, which should then keep it. */
+  readonly HoldLeadership: { readonly request: typeof HoldLeadershipRequest_DESCRIPTOR; readonly response: typeof HoldLeadershipResponse_DESCRIPTOR };
 }
 
 export const PEER_METHODS: PeerMethods = {
@@ -45,4 +49,5 @@ export const PEER_METHODS: PeerMethods = {
   StartRepair: { request: StartRepairRequest_DESCRIPTOR, response: StartRepairResponse_DESCRIPTOR },
   RepairProgress: { request: RepairProgressRequest_DESCRIPTOR, response: RepairProgressResponse_DESCRIPTOR },
   Diagnostics: { request: DiagnosticsRequest_DESCRIPTOR, response: DiagnosticsResponse_DESCRIPTOR },
+  HoldLeadership: { request: HoldLeadershipRequest_DESCRIPTOR, response: HoldLeadershipResponse_DESCRIPTOR },
 };

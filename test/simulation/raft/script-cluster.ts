@@ -166,7 +166,7 @@ export class ScriptCluster {
       const { raft } = this.#memberOf(command);
       const [, about, event] = command.args;
       if (event === "unreachable") raft.reportUnreachable(BigInt(about!));
-      else if (event === "refused") raft.reportGone(BigInt(about!));
+      else if (event === "refused") reportRefused(raft, BigInt(about!));
       else raft.reportSnapshot(BigInt(about!), event === "arrived");
     },
     restart: (command) => this.#restart(this.#memberOf(command)),
@@ -467,4 +467,11 @@ function messageOf({ args, options }: Command): Message {
     message.snapshot = { data: new Uint8Array(0), metadata: { confState, index, term } };
   }
   return message;
+}
+
+/** Like a server whose voters are all equally good, so that they campaign in ID order. */
+function reportRefused(raft: Raft, peerId: bigint): void {
+  if (peerId !== raft.lead) return;
+  const { voters } = raft.status().confState;
+  raft.reportLeaderGone(voters.filter((id) => id < raft.id && id !== peerId).length);
 }

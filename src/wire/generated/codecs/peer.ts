@@ -21,6 +21,8 @@ export const RepairProgressRequest_DESCRIPTOR: MessageDescriptor<RepairProgressR
 export const RepairProgressResponse_DESCRIPTOR: MessageDescriptor<RepairProgressResponse, RepairProgressResponseInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.RepairProgressResponse", "proto3", "sending:1t");
 export const DiagnosticsRequest_DESCRIPTOR: MessageDescriptor<DiagnosticsRequest, DiagnosticsRequestInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.DiagnosticsRequest", "proto3", "report:1s token:2s certificate_name:3s");
 export const DiagnosticsResponse_DESCRIPTOR: MessageDescriptor<DiagnosticsResponse, DiagnosticsResponseInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.DiagnosticsResponse", "proto3", "report:1b");
+export const HoldLeadershipRequest_DESCRIPTOR: MessageDescriptor<HoldLeadershipRequest, HoldLeadershipRequestInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.HoldLeadershipRequest", "proto3");
+export const HoldLeadershipResponse_DESCRIPTOR: MessageDescriptor<HoldLeadershipResponse, HoldLeadershipResponseInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.HoldLeadershipResponse", "proto3");
 
 export interface ProbeRequest {
 }
@@ -544,4 +546,64 @@ export function writeDiagnosticsResponse(m: DiagnosticsResponseInit, target: Uin
 
 export function encodeDiagnosticsResponse(m: DiagnosticsResponseInit): Uint8Array {
   return encodeMessage(DiagnosticsResponse_DESCRIPTOR, m);
+}
+
+export interface HoldLeadershipRequest {
+}
+
+export interface HoldLeadershipRequestInit {
+}
+
+export function newHoldLeadershipRequest(): HoldLeadershipRequest {
+  return newMessage(HoldLeadershipRequest_DESCRIPTOR);
+}
+
+export function decodeHoldLeadershipRequest(bytes: Uint8Array, start = 0, end: number = bytes.length): HoldLeadershipRequest {
+  return readHoldLeadershipRequest(new Reader(bytes, start, end), newHoldLeadershipRequest());
+}
+
+export function readHoldLeadershipRequest(r: Reader, m: HoldLeadershipRequest): HoldLeadershipRequest {
+  return readMessage(r, HoldLeadershipRequest_DESCRIPTOR, m);
+}
+
+export function sizeHoldLeadershipRequest(m: HoldLeadershipRequestInit): number {
+  return sizeMessage(HoldLeadershipRequest_DESCRIPTOR, m);
+}
+
+export function writeHoldLeadershipRequest(m: HoldLeadershipRequestInit, target: Uint8Array, at: number): number {
+  return writeMessage(HoldLeadershipRequest_DESCRIPTOR, m, target, at);
+}
+
+export function encodeHoldLeadershipRequest(m: HoldLeadershipRequestInit): Uint8Array {
+  return encodeMessage(HoldLeadershipRequest_DESCRIPTOR, m);
+}
+
+export interface HoldLeadershipResponse {
+}
+
+export interface HoldLeadershipResponseInit {
+}
+
+export function newHoldLeadershipResponse(): HoldLeadershipResponse {
+  return newMessage(HoldLeadershipResponse_DESCRIPTOR);
+}
+
+export function decodeHoldLeadershipResponse(bytes: Uint8Array, start = 0, end: number = bytes.length): HoldLeadershipResponse {
+  return readHoldLeadershipResponse(new Reader(bytes, start, end), newHoldLeadershipResponse());
+}
+
+export function readHoldLeadershipResponse(r: Reader, m: HoldLeadershipResponse): HoldLeadershipResponse {
+  return readMessage(r, HoldLeadershipResponse_DESCRIPTOR, m);
+}
+
+export function sizeHoldLeadershipResponse(m: HoldLeadershipResponseInit): number {
+  return sizeMessage(HoldLeadershipResponse_DESCRIPTOR, m);
+}
+
+export function writeHoldLeadershipResponse(m: HoldLeadershipResponseInit, target: Uint8Array, at: number): number {
+  return writeMessage(HoldLeadershipResponse_DESCRIPTOR, m, target, at);
+}
+
+export function encodeHoldLeadershipResponse(m: HoldLeadershipResponseInit): Uint8Array {
+  return encodeMessage(HoldLeadershipResponse_DESCRIPTOR, m);
 }

@@ -6,6 +6,8 @@ export {
   ChecksumsResponse_DESCRIPTOR,
   DiagnosticsRequest_DESCRIPTOR,
   DiagnosticsResponse_DESCRIPTOR,
+  HoldLeadershipRequest_DESCRIPTOR,
+  HoldLeadershipResponse_DESCRIPTOR,
   PressureRequest_DESCRIPTOR,
   PressureResponse_DESCRIPTOR,
   ProbeRequest_DESCRIPTOR,

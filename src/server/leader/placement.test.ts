@@ -1,0 +1,270 @@
+// Where leadership goes. test/simulation/status/slow-disk.test.ts covers the rules for disks.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { restartAsEtcd } from "../../../test/simulation/roles.ts";
+import { TestCluster } from "../../../test/simulation/test-cluster.ts";
+import { scaled, variants } from "../../../test/support/scale.ts";
+import { THRESHOLDS } from "../../base/health-thresholds.ts";
+import { MessageType } from "../../wire/generated/messages/raft.ts";
+import type { MemberOptions } from "../options.ts";
+
+const PREFERRED = { leaderPriority: 1 };
+const ARBITER = { leaderPriority: -1 };
+const LONG_TIMEOUT = { electionMs: 5000 };
+
+/** One member per site, with the given options. m1 leads, and no operator has chosen it. */
+class Sites {
+  readonly cluster: TestCluster;
+
+  constructor(...options: Partial<MemberOptions>[]) {
+    const cluster = new TestCluster({ size: Math.max(3, options.length), status: true });
+    this.cluster = cluster;
+    for (const [index, own] of options.entries()) cluster.configure(index + 1, own);
+    cluster.startAll();
+    assert.ok(cluster.awaitReady());
+    if (this.leader !== 1) {
+      // Without the announcement, this is not an operator's choice.
+      cluster.node(this.leader).member!.tasks.spawn("test", this.#handOver());
+      assert.ok(cluster.until(() => cluster.leader === cluster.member(1)));
+    }
+    this.wait(6);
+  }
+
+  *#handOver() {
+    yield* this.cluster.leader!.leadership.handOver(this.cluster.member(1).id);
+  }
+
+  get leader(): number {
+    assert.ok(this.cluster.until(() => this.cluster.leader !== undefined));
+    return this.cluster.numberOf(this.cluster.leader!);
+  }
+
+  /** The automatic transfers and attempts of all members. */
+  get transfers(): string[] {
+    const events = this.cluster.running.flatMap(({ events }) => events.list());
+    return events
+      .filter(({ text }) => text.includes(" leadership to "))
+      .sort((a, b) => a.unixMs - b.unixMs)
+      .map(({ text }) => text);
+  }
+
+  wait(seconds: number): void {
+    this.cluster.world.runFor(1000 * seconds);
+  }
+
+  cutLink(one: number, other: number): void {
+    this.cluster.world.network.partition([BigInt(one)], [BigInt(other)]);
+  }
+
+  heal(): void {
+    this.cluster.world.network.heal();
+  }
+}
+
+for (const [name, options] of Object.entries({ priority: ARBITER, timeout: LONG_TIMEOUT })) {
+  test(`an arbiter (by ${name}) succeeds a leader neither after a kill nor at shutdown`, () => {
+    for (const arbiter of [2, 3]) {
+      for (const end of ["kill", "stop"] as const) {
+        const sites = arbiter === 2 ? new Sites({}, options, {}) : new Sites({}, {}, options);
+        sites.cluster[end](1);
+        assert.deepEqual([sites.leader, sites.transfers], [5 - arbiter, []]);
+      }
+    }
+  });
+}
+
+for (const direction of variants(["both", "out", "in"], 1)) {
+  test(`leadership moves around a failed link (${direction}), and back when it is stable`, () => {
+    const sites = new Sites(PREFERRED, {}, ARBITER);
+    const { cluster } = sites;
+    cluster.grant(cluster.member(1), 7n, /* ttl */ 15);
+    cluster.put(cluster.member(1), "lock", "held", () => {}, 7n);
+    sites.wait(1);
+    if (direction !== "in") cluster.world.network.cut(1n, 2n);
+    if (direction !== "out") cluster.world.network.cut(2n, 1n);
+    sites.wait(9);
+    assert.equal(sites.leader, 3);
+    for (const member of cluster.running) cluster.writeFor(3000, member);
+    assert.deepEqual([cluster.failures, cluster.read(cluster.member(2), "lock")], [[], "held"]);
+    sites.wait(40);
+    sites.heal();
+    sites.wait(28);
+    assert.equal(sites.leader, 3);
+    sites.wait(9);
+    assert.deepEqual(sites.transfers, [
+      "Transferred leadership to m3, because it reaches voting members that m1 cannot reach",
+      "Transferred leadership to m1, because it has a higher leader priority",
+    ]);
+  });
+}
+
+test("with five members, leadership moves around the link between two sites", () => {
+  const sites = new Sites({}, {}, {}, {}, LONG_TIMEOUT);
+  sites.cluster.world.network.partition([1n, 2n], [3n, 4n]);
+  sites.wait(10);
+  assert.equal(sites.leader, 5);
+  sites.heal();
+  sites.wait(40);
+  assert.match(
+    sites.transfers.slice(1).join(),
+    /^[^,]*, because it has a shorter election timeout$/,
+  );
+});
+
+test("with equal priorities, leadership moves around a failed link and then stays", () => {
+  const sites = new Sites();
+  sites.cutLink(1, 2);
+  sites.wait(10);
+  sites.heal();
+  sites.wait(60);
+  assert.deepEqual([sites.leader, sites.transfers.length], [3, 1]);
+});
+
+test("with default settings, a member that is paused, cut off or down moves nothing", () => {
+  const sites = new Sites();
+  const { cluster } = sites;
+  for (const seconds of variants([7, 2, 5.5, 12], 1)) {
+    cluster.world.machine(2n).pause(1000 * seconds);
+    sites.wait(seconds + 6);
+    cluster.world.network.isolate(2n);
+    sites.wait(seconds);
+    sites.heal();
+    sites.wait(6);
+    cluster.kill(2);
+    sites.wait(seconds);
+    cluster.start(2);
+    sites.wait(6);
+  }
+  sites.cutLink(2, 3);
+  sites.wait(15);
+  sites.heal();
+  cluster.diskOf(2).hang();
+  cluster.writeFor(15_000, cluster.member(1));
+  assert.deepEqual([sites.leader, sites.transfers], [1, []]);
+});
+
+test("with default settings, a mixed cluster moves nothing during a rolling restart", () => {
+  const sites = new Sites();
+  for (const at of [3, 1, 2]) {
+    restartAsEtcd(sites.cluster, at);
+    sites.wait(35);
+  }
+  assert.deepEqual(sites.transfers, []);
+});
+
+test("an etcd member has priority 0", () => {
+  const sites = new Sites(ARBITER, ARBITER, ARBITER);
+  restartAsEtcd(sites.cluster, 3);
+  sites.wait(45);
+  assert.equal(sites.leader, 3);
+});
+
+test("leadership stops returning to a flapping link", () => {
+  // With two arbiters, only m1's backoff is under test.
+  const sites = new Sites(PREFERRED, ARBITER, ARBITER);
+  for (let round = 0; round < scaled(3, 8); round++) {
+    sites.cutLink(1, 2);
+    sites.wait(10);
+    assert.equal(sites.leader, 3);
+    sites.heal();
+    sites.wait(45);
+  }
+  assert.equal(sites.transfers.length, 3);
+});
+
+test("leadership stops returning to a host that keeps crashing", () => {
+  const sites = new Sites(PREFERRED);
+  for (let round = 0; round < 2; round++) {
+    sites.cluster.restart(1);
+    sites.wait(45);
+  }
+  assert.equal(sites.transfers.length, 1);
+  sites.wait(25);
+  assert.equal(sites.leader, 1);
+});
+
+test("move-leader outlasts a restart of the preferred member, but not the hold", () => {
+  const hold = { maxPlacementWaitMs: 120_000 };
+  const sites = new Sites({ ...PREFERRED, ...hold }, hold, { ...ARBITER, ...hold });
+  sites.cluster.elect(3);
+  sites.wait(40);
+  sites.cluster.restart(1);
+  sites.wait(70);
+  assert.deepEqual([sites.leader, sites.transfers], [3, []]);
+  sites.wait(15);
+  assert.equal(sites.leader, 1);
+});
+
+test("the hold of move-leader yields to a fault, and ends with the next change of leader", () => {
+  const sites = new Sites(PREFERRED, {}, ARBITER);
+  sites.cluster.elect(2);
+  sites.cutLink(1, 2);
+  sites.wait(10);
+  assert.equal(sites.leader, 3);
+  sites.heal();
+  sites.wait(40);
+  assert.equal(sites.leader, 1);
+});
+
+test("leadership does not return to a preferred member whose disk was slow", () => {
+  const sites = new Sites(PREFERRED);
+  const { cluster } = sites;
+  cluster.diskOf(1).syncMs = [300, 300];
+  cluster.writeFor(13_000, cluster.member(2));
+  cluster.diskOf(1).syncMs = [1, 1];
+  sites.wait(70);
+  assert.match(sites.transfers.join(), /^[^,]*, because m1's disk is slow$/);
+});
+
+test("a failed transfer is repeated with exponential backoff", () => {
+  const sites = new Sites();
+  const { handlers } = sites.cluster.world.network.networkOf(3n)!;
+  const onMessage = handlers!.onMessage.bind(handlers);
+  handlers!.onMessage = (message) => {
+    if (message.type !== MessageType.MsgTimeoutNow) onMessage(message);
+  };
+  sites.cutLink(1, 2);
+  sites.wait(70);
+  assert.deepEqual([sites.leader, sites.transfers.length], [1, 4]);
+  assert.match(sites.transfers[0]!, /^Failed to transfer leadership to m3/);
+});
+
+test("--auto-leader-transfer=false turns transfers off", () => {
+  const sites = new Sites({ ...ARBITER, autoLeaderTransfer: false });
+  sites.wait(40);
+  sites.cutLink(1, 2);
+  sites.wait(15);
+  assert.deepEqual([sites.leader, sites.transfers], [1, []]);
+});
+
+test("status accepts 50 ms between sites, priorities, and an arbiter's long timeouts", async () => {
+  const sites = new Sites(PREFERRED, {}, { ...ARBITER, ...LONG_TIMEOUT, tickMs: 500 });
+  const { cluster } = sites;
+  cluster.world.network.faults.delayMs = [24, 27];
+  for (let round = 0; round < 4; round++) {
+    cluster.writeFor(10_000, cluster.member(2));
+    assert.match((await cluster.status.run()).out, /^HEALTHY(?!.*election-timeout)/s);
+  }
+  // The alerts on links compare these measurements with the same thresholds.
+  for (const link of cluster.running.flatMap(({ links }) => links.report())) {
+    assert.ok(
+      link.roundTripUs > 45_000 && link.roundTripUs < 1e6 * THRESHOLDS.roundTripWarningSeconds,
+    );
+    assert.deepEqual([link.disruptions, link.silentMs], [0, 0]);
+  }
+  assert.deepEqual(sites.transfers, []);
+});
+
+test("any other difference in election timeouts is config drift", () => {
+  for (const others of [
+    [{}, { electionMs: 1500 }],
+    [LONG_TIMEOUT, LONG_TIMEOUT],
+  ]) {
+    const { problems } = new Sites({}, ...others).cluster.report(1);
+    assert.deepEqual(
+      problems.map(({ code }) => code),
+      ["config-drift"],
+    );
+  }
+});

@@ -1,0 +1,327 @@
+// Keeps leadership on the best voter. Raft elects any voter, and the leader then hands over:
+//
+//   the members' reports ─► ranking.ts ─► transfer-rules.ts ─► cluster/leadership.ts
+//
+// Every second, the leader checks what it already knows for a sign of a better voter. Only then
+// does it poll its peers, and it decides on those fresh reports alone. A healthy cluster with equal
+// priorities therefore sends no extra request.
+//
+// A leader whose WAL is stalled sends no heartbeats, so Raft replaces it without help. Here, a
+// stalled disk means that the database has stopped, although the WAL works.
+
+import { THRESHOLDS } from "../../base/health-thresholds.ts";
+import { attemptRpc, type Task } from "../../io/task.ts";
+import { idText } from "../../state/members.ts";
+import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
+import { displayName, isLongElectionTimeout, numericSetting } from "../../wire/health-report.ts";
+import { RpcError } from "../../wire/status.ts";
+import type { Leadership } from "../cluster/leadership.ts";
+import {
+  type CopyState,
+  type CopyStates,
+  canStandIn,
+  type PeerStatus,
+} from "../cluster/peer-status.ts";
+import type { MemberCore } from "../core.ts";
+import type { DiskHealthSubsystem } from "../disk/subsystem.ts";
+import { SILENCE_LIMIT_MS } from "../health/link-history.ts";
+import type { EventLog } from "../usage/event-log.ts";
+import { COMPARED_SECONDS, isSteadilySlow, worstLatencyMs } from "./disk-comparison.ts";
+import { type DataState, rankVoters, type Voter } from "./ranking.ts";
+import {
+  backoffMs,
+  chooseTransfer,
+  type Reason,
+  type Situation,
+  type Transfer,
+} from "./transfer-rules.ts";
+
+const CHECK_INTERVAL_MS = 1000;
+/** How long an operator's choice outranks priorities. It covers a reboot or a host upgrade. */
+const OPERATOR_HOLD_MS: number = 60 * 60_000;
+/** How long a member that has given up leadership because of its disk is passed over. */
+const DISK_HOLD_DOWN_MS: number = 60 * 60_000;
+/** The limit of every exponential backoff. */
+const MAX_BACKOFF_MS: number = 32 * 60_000;
+/** Losses of leadership are remembered for several times the longest backoff, up to this count. */
+const LOSS_MEMORY_MS: number = 6 * 60 * 60_000;
+const MAX_LOSSES = 64;
+
+/** The time before a failed transfer is first repeated, because each attempt pauses writes. */
+const RETRY_DELAYS_MS: Readonly<Record<Reason, number>> = {
+  "stalled-disk": 3000,
+  reachability: 5000,
+  "slow-disk": 60_000,
+  priority: 60_000,
+  "election-timeout": 60_000,
+};
+
+interface LeaderPlacementDeps
+  extends Pick<
+    MemberCore,
+    "clock" | "tasks" | "log" | "metrics" | "memberId" | "members" | "network" | "options" | "raft"
+  > {
+  readonly diskHealth: Pick<DiskHealthSubsystem, "report">;
+  readonly peerStatus: Pick<PeerStatus, "checkCopies" | "lastCopies" | "lastContact" | "runsEtcd">;
+  readonly leadership: Pick<Leadership, "handOver">;
+  readonly events: Pick<EventLog, "record">;
+  readonly localReport: () => MemberReport;
+}
+
+export class LeaderPlacement {
+  readonly #deps: LeaderPlacementDeps;
+  #isChecking = false;
+  #nextCheckMs = 0;
+  /** The latest known leader, or 0. */
+  #leaderId = 0n;
+  #lastFollowedMs: number;
+  #chosenByOperatorAtMs = Number.NEGATIVE_INFINITY;
+  #gaveUpAtMs = Number.NEGATIVE_INFINITY;
+  /** The transfers that have failed since the leader last changed. */
+  #failures = { count: 0, lastAtMs: Number.NEGATIVE_INFINITY };
+  /** Every member keeps these, because any of them may be the next to decide. Oldest first. */
+  #losses: { readonly memberId: bigint; readonly atMs: number; readonly wasTransfer: boolean }[] =
+    [];
+
+  constructor(deps: LeaderPlacementDeps) {
+    this.#deps = deps;
+    this.#lastFollowedMs = deps.clock.monotonicMs();
+    // Export the zeros, so that Prometheus sees the first transfer as an increase.
+    for (const reason of Object.keys(RETRY_DELAYS_MS))
+      deps.metrics.leadershipTransfers.with(reason);
+  }
+
+  report(): Pick<MemberReport, "leaderPriority" | "gaveUpLeadership"> {
+    return {
+      leaderPriority: this.#deps.options.leaderPriority,
+      gaveUpLeadership: this.#elapsedMs(this.#gaveUpAtMs) < this.#limit(DISK_HOLD_DOWN_MS),
+    };
+  }
+
+  /** Called when an operator is moving leadership to this member. */
+  holdLeadership(): void {
+    this.#chosenByOperatorAtMs = this.#deps.clock.monotonicMs();
+  }
+
+  leaderChanged(leaderId: bigint): void {
+    const { clock, raft, memberId, peerStatus } = this.#deps;
+    const previousId = this.#leaderId;
+    this.#leaderId = leaderId;
+    this.#failures = { count: 0, lastAtMs: Number.NEGATIVE_INFINITY };
+    if (previousId === 0n || previousId === leaderId) return;
+    const wasTransfer = raft.transferTerm === raft.term;
+    const loss = { memberId: previousId, atMs: clock.monotonicMs(), wasTransfer };
+    this.#losses = [...this.#losses.slice(1 - MAX_LOSSES), loss];
+    if (leaderId !== memberId || !wasTransfer) {
+      this.#chosenByOperatorAtMs = Number.NEGATIVE_INFINITY;
+    } else if (peerStatus.runsEtcd(previousId)) {
+      // etcd does not say why it transfers leadership, so assume that an operator has asked for it.
+      this.holdLeadership();
+    }
+  }
+
+  // --- Successors
+
+  /** Orders the voters that could succeed this leader at shutdown. Ties keep their order. */
+  rankSuccessors(ids: readonly bigint[], copyOf: CopyStates): bigint[] {
+    const voters = this.#describe(ids, copyOf, copyOf(this.#deps.memberId));
+    return rankVoters(voters).map(({ id }) => id);
+  }
+
+  /**
+   * Returns how many voters should campaign before this one, now that the leader is gone. There is
+   * no time to poll. If old reports make two voters disagree, they risk only a split vote.
+   */
+  failoverRank(): number {
+    const { raft, memberId, peerStatus } = this.#deps;
+    // Raft lists the voters by ID, so all of them break ties in the same way.
+    const ids = raft.status().confState.voters.filter((id) => id !== raft.lead);
+    const voters = this.#describe(ids, peerStatus.lastCopies(), /* leadersCopy */ "usable");
+    const rank = rankVoters(voters).findIndex(({ id }) => id === memberId);
+    return rank < 0 ? ids.length : rank;
+  }
+
+  #describe(ids: readonly bigint[], copyOf: CopyStates, leadersCopy: CopyState): Voter[] {
+    const { memberId, peerStatus, localReport } = this.#deps;
+    return ids.map((id) => {
+      if (copyOf(id) === "unknown") return { id, data: "unknown", report: undefined };
+      const report = id === memberId ? localReport() : peerStatus.lastContact(id)?.report;
+      const isUsable = canStandIn(copyOf(id), leadersCopy);
+      return { id, data: isUsable ? this.#freshnessOf(id, report) : "unusable", report };
+    });
+  }
+
+  /** Only the leader knows how far a member lags. */
+  #freshnessOf(id: bigint, report: MemberReport | undefined): DataState {
+    const { raft, memberId } = this.#deps;
+    const match = raft.status().progress.get(id)?.match;
+    if (match === undefined || id === memberId) return "current";
+    const lag = raft.commit - Math.min(match, report?.appliedIndex ?? match);
+    const isLagging = lag > THRESHOLDS.raftLagWarningEntries || raft.awaitsSnapshot(id);
+    return isLagging ? "lagging" : "current";
+  }
+
+  // --- Automatic transfers
+
+  tick(): void {
+    const { clock, tasks, raft, options } = this.#deps;
+    const nowMs = clock.monotonicMs();
+    if (!raft.isLeader) this.#lastFollowedMs = nowMs;
+    if (!raft.isLeader || !options.autoLeaderTransfer) return;
+    if (this.#isChecking || nowMs < this.#nextCheckMs) return;
+    this.#nextCheckMs = nowMs + CHECK_INTERVAL_MS;
+    if (this.#mayHaveBetterVoter()) tasks.spawn("leader placement", this.#check());
+  }
+
+  #mayHaveBetterVoter(): boolean {
+    const { raft, memberId, diskHealth } = this.#deps;
+    const peerIds = raft.status().confState.voters.filter((id) => id !== memberId);
+    if (peerIds.length === 0) return false;
+    const { diskStalled, walSyncMs } = diskHealth.report();
+    if (diskStalled || this.#isSteadilySlow(walSyncMs)) return true;
+    if (peerIds.some((id) => this.#silentMs(id) >= SILENCE_LIMIT_MS)) return true;
+    return !this.#isChosenByOperator && peerIds.some((id) => this.#isPreferred(id));
+  }
+
+  /** Reports whether a peer's settings, as last reported, rank it above this member. */
+  #isPreferred(id: bigint): boolean {
+    const { options, peerStatus } = this.#deps;
+    const report = peerStatus.lastContact(id)?.report;
+    const priority = report?.leaderPriority ?? 0;
+    if (priority !== options.leaderPriority) return priority > options.leaderPriority;
+    const electionMs = numericSetting(report, "election-timeout");
+    return electionMs !== undefined && isLongElectionTimeout(options.electionMs, electionMs);
+  }
+
+  *#check(): Task {
+    const { raft, peerStatus } = this.#deps;
+    const { term, commit } = raft;
+    this.#isChecking = true;
+    try {
+      const copyOf = yield* peerStatus.checkCopies();
+      // Meanwhile, this member may have lost leadership or begun another transfer.
+      if (raft.term !== term || !raft.isLeader || !raft.acceptsProposals) return;
+      const situation = this.#situation(copyOf, commit);
+      const transfer = situation && chooseTransfer(situation);
+      if (transfer !== undefined && this.#mayRetry(transfer.reason)) yield* this.#execute(transfer);
+    } finally {
+      this.#isChecking = false;
+    }
+  }
+
+  /**
+   * Returns undefined if this member is no longer a voter, or if its WAL is stalled.
+   * @param commit the commit index before the poll, which a follower that keeps up has reached
+   */
+  #situation(copyOf: CopyStates, commit: number): Situation | undefined {
+    const { raft, memberId, network, options } = this.#deps;
+    const { confState, progress } = raft.status();
+    const raftPeerIds = confState.voters.filter((id) => this.#silentMs(id) < SILENCE_LIMIT_MS);
+    // Among equals, the fastest disk wins. An unknown latency must be finite to be subtracted.
+    const latencyOf = ({ report }: Voter): number =>
+      Math.min(worstLatencyMs(report?.walSyncMs ?? []), Number.MAX_VALUE);
+    const ranked = rankVoters(
+      this.#describe(confState.voters, copyOf, copyOf(memberId))
+        .map((voter) => (voter.id === memberId ? { ...voter, raftPeerIds } : voter))
+        .sort((a, b) => latencyOf(a) - latencyOf(b)),
+    );
+    const leader = ranked.find(({ id }) => id === memberId);
+    if (leader === undefined || (leader.isDiskStalled && raft.isWriteOverdue)) return undefined;
+
+    const readyMs = new Map<bigint, number>();
+    for (const { id, data } of ranked) {
+      const connectedAtMs = network.activeSinceMs(id);
+      if (id === memberId || connectedAtMs === undefined) continue;
+      const isKeepingUp =
+        (progress.get(id)?.match ?? 0) >= commit && this.#silentMs(id) < options.electionMs;
+      if (isKeepingUp && data === "current" && copyOf(id) === "usable") {
+        readyMs.set(id, this.#elapsedMs(connectedAtMs));
+      }
+    }
+    // The next leader would have to send the snapshot again.
+    const isSendingSnapshot = [...progress.values()].some(({ state }) => state === "snapshot");
+    return {
+      leader,
+      ranked,
+      readyMs,
+      losses: this.#losses
+        .map(({ atMs, ...loss }) => ({ ...loss, agoMs: this.#elapsedMs(atMs) }))
+        .filter(({ agoMs }) => agoMs < LOSS_MEMORY_MS),
+      isSteadilySlow: this.#isSteadilySlow(leader.report?.walSyncMs ?? []),
+      isHeld: this.#isChosenByOperator || isSendingSnapshot,
+      electionMs: options.electionMs,
+      maxWaitMs: this.#limit(MAX_BACKOFF_MS),
+    };
+  }
+
+  #mayRetry(reason: Reason): boolean {
+    const { count, lastAtMs } = this.#failures;
+    // A stalled leader has no writes to lose, so it does not back off.
+    const repetitions = reason === "stalled-disk" ? 1 : count;
+    const delayMs = backoffMs(RETRY_DELAYS_MS[reason], repetitions, this.#limit(MAX_BACKOFF_MS));
+    return this.#elapsedMs(lastAtMs) >= delayMs;
+  }
+
+  *#execute({ to, reason }: Transfer): Task {
+    const { clock, log, metrics, events, memberId, members, options, leadership } = this.#deps;
+    const { walSyncMs } = this.#deps.diskHealth.report();
+    log.warn("transferring leadership automatically", {
+      reason,
+      "transferee-member-id": idText(to),
+      "recent-wal-sync-ms": walSyncMs.slice(0, COMPARED_SECONDS).join(),
+    });
+    const name = displayName(members.find(to) ?? { id: to, name: "" });
+    const cause = reasonText(reason, options.name);
+    const error = yield* attemptRpc(leadership.handOver(to));
+    if (error instanceof RpcError) {
+      const fields = { "local-member-id": idText(memberId), error: error.message };
+      log.warn("leadership transfer failed", fields);
+      const text = `Failed to transfer leadership to ${name}, although ${cause}`;
+      events.record("election", text, { failed: true });
+      this.#failures = { count: this.#failures.count + 1, lastAtMs: clock.monotonicMs() };
+      return;
+    }
+    events.record("election", `Transferred leadership to ${name}, because ${cause}`);
+    metrics.leadershipTransfers.with(reason).add();
+    if (reason === "stalled-disk" || reason === "slow-disk") this.#gaveUpAtMs = clock.monotonicMs();
+  }
+
+  get #isChosenByOperator(): boolean {
+    return this.#elapsedMs(this.#chosenByOperatorAtMs) < this.#limit(OPERATOR_HOLD_MS);
+  }
+
+  /** A new leader's disk is not evaluated until it has led for the whole compared period. */
+  #isSteadilySlow(walSyncMs: readonly number[]): boolean {
+    const hasLed = this.#elapsedMs(this.#lastFollowedMs) >= 1000 * COMPARED_SECONDS;
+    return hasLed && isSteadilySlow(walSyncMs);
+  }
+
+  /** Returns for how long a follower has sent no Raft message. This member's pauses don't count. */
+  #silentMs(id: bigint): number {
+    const { raft, options } = this.#deps;
+    return (raft.status().progress.get(id)?.inactiveTicks ?? 0) * options.tickMs;
+  }
+
+  #elapsedMs(sinceMs: number): number {
+    return this.#deps.clock.monotonicMs() - sinceMs;
+  }
+
+  #limit(waitMs: number): number {
+    return Math.min(waitMs, this.#deps.options.maxPlacementWaitMs ?? waitMs);
+  }
+}
+
+function reasonText(reason: Reason, leaderName: string): string {
+  switch (reason) {
+    case "stalled-disk":
+      return `${leaderName}'s disk is stalled`;
+    case "reachability":
+      return `it reaches voting members that ${leaderName} cannot reach`;
+    case "slow-disk":
+      return `${leaderName}'s disk is slow`;
+    case "priority":
+      return "it has a higher leader priority";
+    case "election-timeout":
+      return "it has a shorter election timeout";
+  }
+}

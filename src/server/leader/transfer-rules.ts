@@ -1,0 +1,142 @@
+// Decides whether a leader should hand over now to a voter that ranks above it (ranking.ts).
+//
+// A transfer delays writes and restarts the TTL of every lease, so a tie never causes one, and each
+// reason has its own hysteresis:
+//
+//   stalled-disk       none, because any working voter is better
+//   reachability       the voter's links have worked for 5 s
+//   slow-disk          a quorum has much faster disks (disk-comparison.ts)
+//   priority and       the voter's links have worked for 30 s, and no operator has chosen this
+//   election-timeout   leader
+//
+// The waits for reachability and priority double each time that the voter loses leadership, so
+// that leadership stops returning to a flapping host or link. A voter that has given up leadership
+// because of its disk gets it back only to end an outage. If leading is what makes a disk slow,
+// leadership therefore visits each member once and then stays.
+
+import { quorumOf } from "../../raft/quorum.ts";
+import { numericSetting } from "../../wire/health-report.ts";
+import { SILENCE_LIMIT_MS } from "../health/link-history.ts";
+import { isMuchFaster } from "./disk-comparison.ts";
+import {
+  advantageOf,
+  type Criterion,
+  isSilent,
+  linkOf,
+  type RankedVoter,
+  workingMs,
+} from "./ranking.ts";
+
+/** A leader with unusable data is quarantined and resigns, so data is never the reason. */
+export type Reason = Exclude<Criterion, "data">;
+
+/** Outlasts the startup of a host's other services, and most crash loops. */
+const STABLE_MS = 30_000;
+
+/** A loss of leadership, as this member has observed it. */
+export interface LeadershipLoss {
+  readonly memberId: bigint;
+  readonly agoMs: number;
+  readonly wasTransfer: boolean;
+}
+
+/** What the leader knows, apart from the ranking. */
+export interface Situation {
+  readonly leader: RankedVoter;
+  /** All voters, best first. */
+  readonly ranked: readonly RankedVoter[];
+  /** The followers that could take over immediately, and for how long each has been connected. */
+  readonly readyMs: ReadonlyMap<bigint, number>;
+  /** Oldest first. */
+  readonly losses: readonly LeadershipLoss[];
+  /** True if the leader's disk has been slow throughout a period in which it has led. */
+  readonly isSteadilySlow: boolean;
+  /** True if only a fault justifies a transfer now. */
+  readonly isHeld: boolean;
+  readonly electionMs: number;
+  /** The limit of the exponential backoff. */
+  readonly maxWaitMs: number;
+}
+
+export interface Transfer {
+  readonly to: bigint;
+  readonly reason: Reason;
+}
+
+/** Returns the transfer to the best voter that is worth one, if any. */
+export function chooseTransfer(situation: Situation): Transfer | undefined {
+  for (const voter of situation.ranked) {
+    if (!situation.readyMs.has(voter.id)) continue;
+    const reason = reasonToPrefer(voter, situation);
+    if (reason !== undefined && isJustified(reason, voter, situation)) {
+      return { to: voter.id, reason };
+    }
+  }
+  return undefined;
+}
+
+/** Returns `baseMs`, doubled for each repetition after the first. */
+export function backoffMs(baseMs: number, count: number, maxMs: number): number {
+  return Math.min(maxMs, baseMs * 2 ** Math.max(0, count - 1));
+}
+
+function reasonToPrefer(voter: RankedVoter, situation: Situation): Reason | undefined {
+  const { leader } = situation;
+  // The leader's slow disk counts against it only if the transfer would help, or as a tie.
+  const isDiskSlow = voter.isDiskSlow ? leader.isDiskSlow : curesSlowDisk(voter, situation);
+  const criterion = advantageOf(voter, { ...leader, isDiskSlow });
+  return criterion === "data" ? undefined : criterion;
+}
+
+function curesSlowDisk(voter: RankedVoter, situation: Situation): boolean {
+  const { leader, ranked, readyMs, isSteadilySlow } = situation;
+  if (!isSteadilySlow) return false;
+  const isFast = ({ report, isDiskSlow, isDiskStalled }: RankedVoter): boolean =>
+    report !== undefined &&
+    !isDiskSlow &&
+    !isDiskStalled &&
+    isMuchFaster(report.walSyncMs, leader.report?.walSyncMs ?? []);
+  // An etcd member reports no latency. It is keeping up, so it counts toward the quorum, but it is
+  // never chosen for its disk.
+  const fast = ranked.filter((one) => readyMs.has(one.id) && (!one.report || isFast(one)));
+  return isFast(voter) && fast.length >= quorumOf(ranked.length);
+}
+
+function isJustified(reason: Reason, voter: RankedVoter, situation: Situation): boolean {
+  if (reason === "stalled-disk") return true;
+  const { report } = voter;
+  const { electionMs, maxWaitMs, isHeld } = situation;
+  // The followers would time out between two of its heartbeats.
+  if (2 * (numericSetting(report, "heartbeat-interval") ?? 0) > electionMs) return false;
+  const losses = situation.losses.filter(({ memberId }) => memberId === voter.id);
+  if (reason === "reachability") {
+    // An arbiter that has handed leadership back must be available again without delay.
+    const failures = losses.filter(({ wasTransfer }) => !wasTransfer);
+    const waitMs = backoffMs(SILENCE_LIMIT_MS, failures.length, maxWaitMs);
+    const isStable = hasStableLinks(voter, situation, SILENCE_LIMIT_MS);
+    return report !== undefined && isStable && haveNoneWithin(failures, waitMs);
+  }
+  if (report?.gaveUpLeadership) return false;
+  if (reason === "slow-disk") return true;
+  const waitMs = backoffMs(STABLE_MS, losses.length, maxWaitMs);
+  return !isHeld && hasStableLinks(voter, situation, waitMs) && haveNoneWithin(losses, waitMs);
+}
+
+function haveNoneWithin(losses: readonly LeadershipLoss[], periodMs: number): boolean {
+  return losses.every(({ agoMs }) => agoMs >= periodMs);
+}
+
+/** Reports whether the voter's links have worked for `periodMs`, apart from those that are down. */
+function hasStableLinks(voter: RankedVoter, situation: Situation, periodMs: number): boolean {
+  const { leader, ranked, readyMs } = situation;
+  if ((readyMs.get(voter.id) ?? 0) < periodMs) return false;
+  return ranked.every((peer) => {
+    const link = linkOf(voter, peer);
+    // The ranking has already counted a link that is down.
+    if (link === undefined || isSilent(link)) return true;
+    const leadersLink = linkOf(leader, peer);
+    if (leadersLink === undefined || isSilent(leadersLink)) return workingMs(link) >= periodMs;
+    // The restart of a third member interrupts the leader's link too, and is not the voter's fault.
+    return workingMs(link) >= Math.min(periodMs, leadersLink.responsiveMs - SILENCE_LIMIT_MS);
+  });
+}
