@@ -19,6 +19,7 @@ import { BackupTarget } from "./backup-target.ts";
 import { recoveryPathOf } from "./coverage.ts";
 import { Divergence, KEEPS_CORRECT_COPIES } from "./divergence.ts";
 import { BACKUP_FAILED, ErrorLogChecker } from "./error-log-checker.ts";
+import { PlacementOracle } from "./leader-placement.ts";
 import { Oracle } from "./oracle.ts";
 import { RaftSafety } from "./raft-safety.ts";
 import { type HostDeps, type NodeObserver, type ProcessIo, SimNode } from "./sim-node.ts";
@@ -59,6 +60,7 @@ export class SimCluster implements NodeObserver {
   readonly events: EventEmitter<ClusterEvents> = new EventEmitter();
   readonly divergence: Divergence;
   readonly backupTarget: BackupTarget;
+  readonly placement: PlacementOracle = new PlacementOracle(this);
   /** Called when a process has opened its data directory, before it does anything else. */
   onStarted: ((node: SimNode) => void) | undefined;
   /** Nodes with injected disk faults. Only their processes are allowed to exit. */
@@ -338,6 +340,7 @@ export class SimCluster implements NodeObserver {
     if (this.trace.isFull || level !== "info") {
       this.trace.add(`m${node.number} ${level}: ${message} ${fieldsText(fields)}`);
     }
+    this.placement.onLogged(node, message, fields);
     const path = recoveryPathOf(message);
     if (path !== undefined) this.count(path);
     if (path === "recovery divergence detected") this.divergence.onReported(node);
@@ -407,6 +410,7 @@ export class SimCluster implements NodeObserver {
     return memberOptions({
       ...this.plan.options,
       name: `m${number}`,
+      leaderPriority: this.plan.leaderPriorities[number - 1] ?? 0,
       autoJoin: this.plan.features.has("autoJoin") ? autoJoin : undefined,
       clientUrls: [`http://m${number}:2379`],
       initialCluster: new Map(numbers.map((id) => [`m${id}`, [urlOf(BigInt(id))]])),

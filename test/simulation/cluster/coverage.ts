@@ -49,6 +49,8 @@ const EXPECTED: Readonly<Record<string, readonly string[]>> = {
     "divergence repaired",
     "divergence left to the operator",
     "restore from a backup",
+    "transfer for priority",
+    "transfer for reachability",
   ],
   check: [
     "control keys",
@@ -61,6 +63,8 @@ const EXPECTED: Readonly<Record<string, readonly string[]>> = {
     "restorable archive",
     "requested backup",
     "leaks",
+    "leader placement",
+    "partial partition",
   ],
   interrupted: [],
 };

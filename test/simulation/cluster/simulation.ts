@@ -60,6 +60,7 @@ export async function simulate(seed: number, options: RunOptions = {}): Promise<
     nemesis.end();
     workload.end();
     if (!recover(cluster)) return false;
+    cluster.placement.checkAfterRecovery();
     runFinalChecks(cluster, workload);
     await checkBackupsAtEnd(cluster);
     return true;

@@ -182,6 +182,11 @@ const NOT_IN_DIAGNOSIS_RUNS = [
  */
 const DIAGNOSIS_QUOTA_BYTES = 160_000_000;
 
+const PRIORITIES_ONE_IN = 4;
+const PARTIAL_PARTITION_ONE_IN = 5;
+/** Short enough for transfers to coincide with faults, and for a run to outlast every hold. */
+const PLACEMENT_WAITS_MS: readonly number[] = [1000, 10_000];
+
 /** About how long empty members with --auto-join wait before they form a cluster. */
 const AUTO_JOIN_BOOTSTRAP_MS = 6000;
 
@@ -194,6 +199,10 @@ export interface Plan {
   readonly checksDiagnosis: boolean;
   /** If true, the run checks that `etcdctl status` and the alerts report every long outage. */
   readonly checksOutages: boolean;
+  /** The --leader-priority of each member, starting with m1. Any further member has the default. */
+  readonly leaderPriorities: readonly number[];
+  /** If true, the run ends with a partial partition (leader-placement.ts). */
+  readonly endsWithPartialPartition: boolean;
   readonly memberCount: number;
   /** Virtual time with workload and faults, not counting recovery and the final checks. */
   readonly durationMs: number;
@@ -292,10 +301,15 @@ function drawFrom(root: SimRandom, seed: number, overrides: PlanOverrides): Plan
   const restoredRevisions = root.fork("restored").pick([0, 0, 0, 1, 30]);
   const bootstrapMs =
     features.has("autoJoin") && restoredRevisions === 0 ? AUTO_JOIN_BOOTSTRAP_MS : 0;
+  const leaderPriorities = without.has("priorities") ? [] : drawPriorities(root.fork("priorities"));
   return {
     seed,
     checksDiagnosis: false,
     checksOutages: false,
+    leaderPriorities,
+    endsWithPartialPartition:
+      root.fork("partial partition").oneIn(PARTIAL_PARTITION_ONE_IN) &&
+      !without.has("partialPartition"),
     memberCount: overrides.members ?? memberCount,
     durationMs: overrides.durationMs ?? bootstrapMs + durationMs,
     clientCount,
@@ -334,6 +348,8 @@ function drawFrom(root: SimRandom, seed: number, overrides: PlanOverrides): Plan
       archiveQueueBytes: root.fork("archive queue").pick([undefined, 2000]),
       walSegmentBytes: root.fork("segments").pick([4096, 16_384, 65_536, 1_048_576]),
       ...drawCatchUp(root.fork("catch-up")),
+      maxPlacementWaitMs:
+        leaderPriorities.length > 0 ? root.fork("placement").pick(PLACEMENT_WAITS_MS) : undefined,
       ...(operations.includes("auth") && root.fork("root password").oneIn(3)
         ? { auth: { ...DEFAULT_AUTH, rootPassword: "root" } }
         : {}),
@@ -373,6 +389,11 @@ function drawFeatures(random: SimRandom, without: ReadonlySet<string>): Set<Feat
     drawn.delete("restore");
   }
   return drawn;
+}
+
+function drawPriorities(random: SimRandom): number[] {
+  if (!random.oneIn(PRIORITIES_ONE_IN)) return [];
+  return Array.from({ length: 5 }, () => random.pick([-1, 0, 0, 1]));
 }
 
 function drawBackup(

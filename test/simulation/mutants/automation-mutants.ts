@@ -10,9 +10,11 @@ import { Ownership } from "../../../src/server/auto-join/ownership.ts";
 import { Backups } from "../../../src/server/backup/backups.ts";
 import { DiskReserve } from "../../../src/server/backup/disk-reserve.ts";
 import { IncarnationGuard } from "../../../src/server/cluster/incarnation.ts";
+import { PeerStatus } from "../../../src/server/cluster/peer-status.ts";
 import { ReconfigCheck } from "../../../src/server/cluster/reconfig-check.ts";
 import { ConsistencyCheck } from "../../../src/server/integrity/consistency-check.ts";
 import { Provenance } from "../../../src/server/integrity/provenance.ts";
+import { LeaderPlacement } from "../../../src/server/leader/placement.ts";
 import { Compactor } from "../../../src/server/maintenance/compactor.ts";
 import { Members } from "../../../src/state/members.ts";
 import { RevisionPins } from "../../../src/state/mvcc/pins.ts";
@@ -151,5 +153,44 @@ export const automationMutants: readonly Mutant[] = [
     name: "lets any user change control keys",
     violates: /^only root changes control keys/,
     inject: () => replace(ControlKeys.prototype, "check", () => () => null),
+  },
+  {
+    name: "placement: every member thinks that the others have a higher priority",
+    violates: /^leadership moves only for a reason|^leadership settles/,
+    inject: () =>
+      replace(PeerStatus.prototype, "handleReport", (handleReport) => {
+        return function (this: PeerStatus, call) {
+          const respond: typeof call.respond = (report) =>
+            call.respond({ ...report, leaderPriority: 2 });
+          handleReport.call(this, { ...call, respond });
+        };
+      }),
+  },
+  {
+    name: "placement: ignores priorities",
+    violates: /^leadership settles on a best-ranked member/,
+    inject: () =>
+      replace(LeaderPlacement.prototype, "report", (report) => {
+        return function (this: LeaderPlacement) {
+          return { ...report.call(this), leaderPriority: 0 };
+        };
+      }),
+  },
+  {
+    name: "placement: mistakes a member that is down for one that is cut off",
+    violates: /^leadership moves only for a reason/,
+    overrides: { members: 3, faults: ["crash"], without: ["members"] },
+    inject: () =>
+      replace(PeerStatus.prototype, "handleReport", (handleReport) => {
+        return function (this: PeerStatus, call) {
+          const working = { silentMs: 0, responsiveMs: 60_000, responseAgeMs: 0 };
+          const respond: typeof call.respond = (report) =>
+            call.respond({
+              ...report,
+              links: report.links?.map((one) => ({ ...one, ...working })),
+            });
+          handleReport.call(this, { ...call, respond });
+        };
+      }),
   },
 ];
