@@ -1,5 +1,6 @@
 // Runs the storage tests of k8s.io/apiserver against Quorate. They cover everything that the API
-// server does with etcd. Needs Go, and the first build takes a few minutes.
+// server does with etcd. Needs Go, which downloads a newer toolchain if the module requires one.
+// The first build takes a few minutes.
 //
 //   npm run test:e2e -- kubernetes [PATTERN]      PATTERN selects tests, such as TestList
 //
@@ -16,13 +17,26 @@ import { OUR_ETCD } from "../support/member-process.ts";
 import { freePort } from "../support/ports.ts";
 import { findRoot } from "../support/repository.ts";
 
-const PACKAGES = ["etcd3", "cacher", "storagebackend/factory"];
+/**
+ * The packages under pkg/storage whose tests start etcd. `TestCorrectness` in the first and the
+ * third compares responses and watch events with the model in `testing/correctness`.
+ */
+const PACKAGES = [
+  "etcd3",
+  "cacher",
+  "cacher/delegator",
+  "cacher/consistency",
+  "storagebackend/factory",
+];
+
+/** Some installations of Go default to "local", which rejects a module that needs a newer Go. */
+const GO_ENV = { ...process.env, GOTOOLCHAIN: "auto" };
 
 /** Copies the module out of Go's read-only cache, and replaces its test server with ours. */
 function copyModule(folder: string): void {
   const compatDir = join(findRoot(), "test/compat/kubernetes");
   const download = ["mod", "download", "-json", "k8s.io/apiserver"];
-  const { stdout } = spawnSync("go", download, { cwd: compatDir, encoding: "utf8" });
+  const { stdout } = spawnSync("go", download, { cwd: compatDir, env: GO_ENV, encoding: "utf8" });
   cpSync((JSON.parse(stdout) as { Dir: string }).Dir, folder, { recursive: true });
   // The copies keep the cache's read-only mode.
   spawnSync("chmod", ["-R", "u+w", folder]);
@@ -44,7 +58,7 @@ async function main(): Promise<void> {
   const tests = spawn("go", ["test", "-mod=mod", "-v", "-run", pattern, ...packages], {
     cwd: folder,
     env: {
-      ...process.env,
+      ...GO_ENV,
       ETCD_PROGRAM: resolve(process.env["ETCD"] ?? OUR_ETCD),
       PORT_ALLOCATOR: allocatorPath,
     },
@@ -58,7 +72,7 @@ async function main(): Promise<void> {
     if (line.startsWith("--- FAIL")) console.log(output.join("\n"));
     if (line.startsWith("--- ")) output = [];
     else output.push(line);
-    if (/^(\s*--- FAIL|ok |FAIL|panic)/.test(line)) console.log(line);
+    if (/^(\s*--- (FAIL|SKIP)|ok |FAIL|panic)/.test(line)) console.log(line);
   }
   const [code] = tests.exitCode === null ? await once(tests, "exit") : [tests.exitCode];
   console.log(`${passed} tests passed`);

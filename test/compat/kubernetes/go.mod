@@ -1,5 +1,5 @@
 module quorate.test/kubernetes
 
-go 1.26.0
+go 1.27.0
 
-require k8s.io/apiserver v0.37.3
+require k8s.io/apiserver v0.38.0

@@ -10,7 +10,6 @@ import (
 	"net/url"
 	"os"
 	"os/exec"
-	"testing"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -22,8 +21,18 @@ import (
 // startTimeout is long because several members may start concurrently on a busy host.
 const startTimeout = 30 * time.Second
 
-// NewTestConfig returns a configuration with free ports and a temporary data directory.
-func NewTestConfig(t testing.TB) *embed.Config {
+// T is the part of testing.TB that this package and its callers use.
+type T interface {
+	Cleanup(func())
+	Failed() bool
+	Fatal(args ...any)
+	Helper()
+	Logf(format string, args ...any)
+	TempDir() string
+}
+
+// newConfig returns a configuration with free ports and a temporary data directory.
+func newConfig(t T) *embed.Config {
 	config := embed.NewConfig()
 	client, peer := freeURL(t), freeURL(t)
 	config.ListenClientUrls, config.AdvertiseClientUrls = client, client
@@ -34,10 +43,11 @@ func NewTestConfig(t testing.TB) *embed.Config {
 }
 
 // RunEtcd starts a member and returns a client for it. The member stops when the test ends.
-func RunEtcd(t testing.TB, config *embed.Config) *kubernetes.Client {
+func RunEtcd(t T, changes ...func(*embed.Config)) *kubernetes.Client {
 	t.Helper()
-	if config == nil {
-		config = NewTestConfig(t)
+	config := newConfig(t)
+	for _, change := range changes {
+		change(config)
 	}
 	client := config.ListenClientUrls[0]
 	var log bytes.Buffer
@@ -50,7 +60,7 @@ func RunEtcd(t testing.TB, config *embed.Config) *kubernetes.Client {
 		member.Process.Signal(os.Interrupt)
 		member.Wait()
 		if t.Failed() {
-			t.Log(log.String())
+			t.Logf("%s", log.String())
 		}
 	})
 	awaitListener(t, client.Host)
@@ -66,6 +76,7 @@ func RunEtcd(t testing.TB, config *embed.Config) *kubernetes.Client {
 	if err != nil {
 		t.Fatal(err)
 	}
+	t.Cleanup(func() { c.Close() })
 	// The tests count requests and have short deadlines, so the member must be serving already.
 	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 	defer cancel()
@@ -78,7 +89,7 @@ func RunEtcd(t testing.TB, config *embed.Config) *kubernetes.Client {
 }
 
 // awaitListener spares the client its reconnection delay of one second.
-func awaitListener(t testing.TB, address string) {
+func awaitListener(t T, address string) {
 	for deadline := time.Now().Add(startTimeout); ; time.Sleep(10 * time.Millisecond) {
 		connection, err := net.Dial("tcp", address)
 		if err == nil {
@@ -112,7 +123,7 @@ func flags(config *embed.Config) []string {
 
 // freeURL requests a port from the test runner. test/support/ports.ts explains why it does not bind
 // port 0.
-func freeURL(t testing.TB) []url.URL {
+func freeURL(t T) []url.URL {
 	allocator, err := net.Dial("unix", os.Getenv("PORT_ALLOCATOR"))
 	if err != nil {
 		t.Fatal(err)
