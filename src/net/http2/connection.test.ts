@@ -7,6 +7,11 @@ import { test } from "node:test";
 import fc from "fast-check";
 import { SteppedClock } from "../../../test/support/manual-clock.ts";
 import {
+  anyPadding,
+  CreditLedger,
+  MAX_CHUNK_BYTES,
+} from "../../../test/support/net/credit-ledger.ts";
+import {
   frame,
   grpcHeaders,
   headerBlock,
@@ -14,13 +19,14 @@ import {
   uint32,
 } from "../../../test/support/net/raw-client.ts";
 import { echo, sendBytes } from "../../../test/support/net/test-server.ts";
+import { scaled } from "../../../test/support/scale.ts";
 import { silentLogger } from "../../base/log.ts";
 import { JobQueue } from "../../io/job-queue.ts";
 import { SharedBudget } from "../../io/shared-budget.ts";
 import type { Method } from "../../wire/rpc.ts";
 import { GrpcMetrics } from "../grpc/metrics.ts";
 import { GrpcService } from "../grpc/service.ts";
-import { defaultLimits } from "../limits.ts";
+import { defaultLimits, REQUEST_STALL_MS } from "../limits.ts";
 import { Http2Connection, Keepalive } from "./connection.ts";
 import { ErrorCode, Flag, FrameType, Setting } from "./frames.ts";
 import { Outbox } from "./outbox.ts";
@@ -324,6 +330,95 @@ function dataOf(output: Buffer): Buffer {
   }
   return Buffer.concat(payloads);
 }
+
+/** `age` selects a stream: 0 is the newest. */
+const streamAge = fc.oneof(fc.nat(1), fc.nat(12));
+const clientAction = fc.oneof(
+  fc.record({
+    kind: fc.constant("open"),
+    path,
+    count: fc.constantFrom(1, 1, 6),
+    header: fc.constantFrom<[string, string]>(
+      ["user-agent", "test"],
+      ["grpc-timeout", "1S"],
+      ["content-length", "10"],
+    ),
+  }),
+  {
+    weight: 3,
+    arbitrary: fc.record({
+      kind: fc.constant("message"),
+      age: streamAge,
+      // These fit in a frame, fit in the stream's window, need more window, and exceed the limit.
+      sizeBytes: fc.constantFrom(0, 100, 40_000, 90_000, 150_000),
+      maxFrames: fc.constantFrom(1, 10),
+      padding: anyPadding,
+      isEnd: fc.boolean(),
+    }),
+  },
+  fc.record({ kind: fc.constantFrom("reset", "overrun"), age: streamAge }),
+  fc.record({ kind: fc.constant("wait"), ms: fc.constantFrom(1500, REQUEST_STALL_MS) }),
+  fc.record({ kind: fc.constant("read"), isStalled: fc.boolean() }),
+);
+
+test("DATA is credited to the connection exactly once, whatever ends its stream (CVE-2026-78663)", async () => {
+  const actions = fc.array(clientAction, { maxLength: 40, size: "max" });
+  const property = fc.asyncProperty(actions, async (script) => {
+    const harness = new Harness().handleInputInline();
+    const { connection, socket, clock } = harness;
+    connection.receive(Buffer.concat([clientSettings, frame(FrameType.Settings, Flag.Ack, 0)]));
+    socket.written.length = 0;
+    const ledger = new CreditLedger((bytes) => connection.receive(bytes));
+    const flush = (): void => {
+      for (const bytes of socket.written.splice(0)) ledger.onOutput(bytes);
+    };
+    const setStalled = (isStalled: boolean): void => {
+      socket.writableLength = isStalled ? 2 << 20 : 0;
+      if (!isStalled) socket.emit("drain");
+    };
+    let newestId = -1;
+    const open = (name: string, ...headers: [string, string][]): void => {
+      newestId += 2;
+      const block = headerBlock(grpcHeaders(name, ...headers));
+      connection.receive(frame(FrameType.Headers, Flag.EndHeaders, newestId, block));
+    };
+    const idOf = (age: number): number => Math.max(1, newestId - 2 * age);
+
+    open("/test.T/Bidi");
+    for (const action of script) {
+      if (action.kind === "open") {
+        for (let at = 0; at < action.count; at++) open(action.path, action.header);
+      } else if (action.kind === "message") {
+        const { age, sizeBytes, maxFrames, padding, isEnd } = action;
+        const bytes = message(Buffer.alloc(sizeBytes)).subarray(0, maxFrames * MAX_CHUNK_BYTES);
+        for (let at = 0; at < bytes.length; at += MAX_CHUNK_BYTES) {
+          const end = at + MAX_CHUNK_BYTES;
+          ledger.sendData(
+            idOf(age),
+            bytes.subarray(at, end),
+            padding,
+            isEnd && end >= bytes.length,
+          );
+        }
+      } else if (action.kind === "reset") {
+        connection.receive(frame(FrameType.RstStream, 0, idOf(action.age), uint32(0)));
+      } else if (action.kind === "overrun") {
+        // Padding uses up the stream's window without reaching the call, which would replenish it.
+        for (let at = 0; at < 260; at++) ledger.sendData(idOf(action.age), Buffer.alloc(0), 255);
+      } else if (action.kind === "wait") {
+        setStalled(false);
+        clock.advance(action.ms);
+        connection.tick(clock.monotonicMs(), true);
+      } else if (action.kind === "read") setStalled(action.isStalled);
+      flush();
+    }
+    setStalled(false);
+    open("/no/such");
+    await ledger.assertSettles(newestId, flush);
+    harness.close();
+  });
+  await fc.assert(property, { numRuns: scaled(40, 400) });
+});
 
 test("after the last response of a drain, further frames get no response", () => {
   const harness = new Harness();

@@ -1,10 +1,25 @@
-// Tests ClientSession against node:http2, which validates every frame it receives.
+// Tests ClientSession, mostly against node:http2, which validates every frame it receives.
 
 import assert from "node:assert/strict";
+import { EventEmitter } from "node:events";
 import { createServer, type ServerHttp2Stream, type SessionOptions } from "node:http2";
-import { type AddressInfo, connect, createServer as createTcpServer } from "node:net";
+import { type AddressInfo, connect, createServer as createTcpServer, type Socket } from "node:net";
 import { after, test } from "node:test";
-import { ClientSession, type ResponseHead, type ResponseSink } from "./client-session.ts";
+import fc from "fast-check";
+import {
+  anyPadding,
+  CreditLedger,
+  MAX_CHUNK_BYTES,
+} from "../../../../test/support/net/credit-ledger.ts";
+import { frame, headerBlock, uint32 } from "../../../../test/support/net/raw-client.ts";
+import { scaled } from "../../../../test/support/scale.ts";
+import { ErrorCode, Flag, FrameType } from "../frames.ts";
+import {
+  ClientSession,
+  type RequestStream,
+  type ResponseHead,
+  type ResponseSink,
+} from "./client-session.ts";
 import type { Metadata } from "./request-encoder.ts";
 
 const closers: (() => void)[] = [];
@@ -198,4 +213,83 @@ test("a server that only supports HTTP/1.1 is reported with Go's text", async ()
     });
   });
   assert.match(reason, /http2: frame too large, note that the frame header looked like an HTTP/);
+});
+
+/** `age` selects a stream: 0 is the newest. */
+const age = fc.nat(3);
+const anyEvent = fc.oneof(
+  fc.record({ kind: fc.constant("open"), cancelsOnData: fc.boolean() }),
+  {
+    weight: 3,
+    arbitrary: fc.record({
+      kind: fc.constant("data"),
+      age,
+      sizeBytes: fc.nat(MAX_CHUNK_BYTES),
+      padding: anyPadding,
+      isEnd: fc.constantFrom(false, false, true),
+    }),
+  },
+  fc.record({ kind: fc.constantFrom("cancel", "pause", "resume", "reset", "trailers"), age }),
+);
+
+test("DATA is credited to the connection exactly once, whatever ends its stream (CVE-2026-78663)", async () => {
+  const events = fc.array(anyEvent, { maxLength: 40, size: "max" });
+  const property = fc.asyncProperty(events, async (script) => {
+    const written: Buffer[] = [];
+    const socket = Object.assign(new EventEmitter(), {
+      writableLength: 0,
+      write: (bytes: Uint8Array) => written.push(Buffer.from(bytes)) > 0,
+      ref() {},
+      unref() {},
+      destroy() {},
+    });
+    const session = new ClientSession(
+      socket as unknown as Socket,
+      { scheme: "http", authority: "a:1" },
+      { onReady() {}, onGoaway() {}, onNoMoreStreams() {}, onProtocolError: assert.fail },
+    );
+    const deliver = (bytes: Buffer): void => void socket.emit("data", bytes);
+    const ledger = new CreditLedger(deliver);
+    const takeOutput = async (): Promise<Buffer> => {
+      await new Promise((resolve) => process.nextTick(resolve));
+      return Buffer.concat(written.splice(0));
+    };
+    const flush = async (): Promise<void> => ledger.onOutput(await takeOutput());
+    deliver(frame(FrameType.Settings, 0, 0));
+    await takeOutput();
+
+    const streams: RequestStream[] = [];
+    const open = (cancelsOnData: boolean): void => {
+      const head = { path: "/test.T/Any", metadata: undefined, timeout: undefined };
+      // A call cancels its stream from `onData` if a message is too large or malformed.
+      const onData = (): void => void (cancelsOnData && session.cancel(stream));
+      const stream = session.open(head, { onHead() {}, onData, onClosed() {} });
+      deliver(
+        frame(FrameType.Headers, Flag.EndHeaders, stream.id, headerBlock([[":status", "200"]])),
+      );
+      streams.push(stream);
+    };
+    open(false);
+    for (const event of script) {
+      if (event.kind === "open") {
+        open(event.cancelsOnData);
+        continue;
+      }
+      const stream = streams.at(-1 - event.age) ?? streams[0]!;
+      if (event.kind === "data") {
+        ledger.sendData(stream.id, Buffer.alloc(event.sizeBytes), event.padding, event.isEnd);
+      } else if (event.kind === "cancel") session.cancel(stream);
+      else if (event.kind === "reset") {
+        deliver(frame(FrameType.RstStream, 0, stream.id, uint32(ErrorCode.InternalError)));
+      } else if (event.kind === "trailers") {
+        const block = headerBlock([["grpc-status", "0"]]);
+        deliver(frame(FrameType.Headers, Flag.EndHeaders | Flag.EndStream, stream.id, block));
+      } else session.setPaused(stream, event.kind === "pause");
+      await flush();
+    }
+    session.cancel(streams[0]!);
+    await ledger.assertSettles(streams[0]!.id, flush);
+    session.destroy();
+  });
+  await fc.assert(property, { numRuns: scaled(20, 200) });
 });
