@@ -728,6 +728,18 @@ function statusMetrics(member: Member): Metric[] {
             value: Math.max(0, member.status.commitIndex - match),
           })),
     ],
+    quorate_follower_lag_seconds: [
+      "Age of the oldest committed Raft entry that a follower or learner has not stored, or NaN if it is unknown. Reported by the leader.",
+      () => {
+        const lags = health.followerLags();
+        return [...member.status.raftStatus().progress.keys()]
+          .filter((id) => id !== member.id)
+          .map((id) => ({
+            labels: { member: members.find(id)?.name || idText(id) },
+            value: (lags.find(({ memberId }) => memberId === id)?.lagMs ?? Number.NaN) / 1000,
+          }));
+      },
+    ],
   });
 }
 

@@ -284,7 +284,9 @@ export class JoinService {
     const dead = learners.find((learner) => this.isDeadLearner(learner));
     if (dead === undefined) {
       const ids = learners.map(({ id }) => idText(id));
-      throw new Error(`--max-learners is reached; the learners are [${ids}]`);
+      throw new Error(
+        `--max-learners is reached; the learners are [${ids}]; a standby needs a limit of 2`,
+      );
     }
     yield* this.#evict(dead, "removing a learner that has failed while joining");
   }

@@ -105,10 +105,16 @@ export class PeerStatus {
     return this.#poll(this.#peers(), options);
   }
 
-  /** Asks the connected peers for the state of their copies. The result includes this member. */
-  *checkCopies(): Task<CopyStates> {
+  /**
+   * Asks the connected voters for the state of their copies. The result includes this member. A
+   * learner is asked only if it is `learnerId`, so that a slow standby delays nothing.
+   */
+  *checkCopies(learnerId?: bigint): Task<CopyStates> {
     const { network, memberId, localReport } = this.#deps;
-    const connected = this.#peers().filter(({ id }) => network.activeSinceMs(id) !== undefined);
+    const connected = this.#peers().filter(
+      ({ id, isLearner }) =>
+        (!isLearner || id === learnerId) && network.activeSinceMs(id) !== undefined,
+    );
     const responses = yield* this.#poll(connected);
     const local = localReport();
     return (id) => {

@@ -118,7 +118,7 @@ export class ReconfigCheck {
 
   /** @throws RpcFailure if there are too few usable copies for the promotion */
   *checkPromotionCopies(id: bigint): Task {
-    const copyOf = yield* this.#deps.peerStatus.checkCopies();
+    const copyOf = yield* this.#deps.peerStatus.checkCopies(id);
     // As in etcd, a member that is down does not prevent a promotion.
     const isUnusable = (of: bigint): boolean => !["usable", "unknown"].includes(copyOf(of));
     // A quarantined learner stores every entry, so it looks caught up to the leader.

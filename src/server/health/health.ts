@@ -29,6 +29,7 @@ import type {
   BackupHealth,
   Certificate,
   ClusterEvent,
+  FollowerLag,
   HealthReport,
   MemberHealth,
   MemberReport,
@@ -63,6 +64,7 @@ import { RequestWindow } from "../usage/request-window.ts";
 import { largestPrefixesText } from "../usage/usage.ts";
 import type { UsageMonitor } from "../usage/usage-monitor.ts";
 import type { Elections } from "./elections.ts";
+import type { FollowerLagMeter } from "./follower-lag.ts";
 import type { LinkMonitor } from "./link-monitor.ts";
 import type { SpaceObservation } from "./observation.ts";
 import { evaluateCluster } from "./problems.ts";
@@ -131,6 +133,7 @@ interface HealthDeps extends HealthSources {
   readonly metrics: Pick<ServerMetrics, "requests">;
   readonly stalls: Pick<StallMonitor, "report" | "isCaughtUp">;
   readonly links: Pick<LinkMonitor, "report" | "isResponding">;
+  readonly followerLag: Pick<FollowerLagMeter, "report">;
   readonly starvation: Pick<StarvationMeter, "starvedRatio">;
   readonly elections: Pick<Elections, "leaderId" | "unplannedCount">;
   /** Random, and different after every startup. */
@@ -285,6 +288,7 @@ export class Health {
       mostConnectedAddress: stats?.mostConnectedAddress ?? "",
       longestStallMs: this.#medianMs("longest_stall_us"),
       links: this.#deps.links.report(),
+      followerLags: this.followerLags(),
       starvedPercent: Math.floor(100 * this.#deps.starvation.starvedRatio),
       backup: this.backup(),
       evictedDataPaths: this.#evictedDataPaths(),
@@ -297,6 +301,10 @@ export class Health {
       ...maintenance.report(),
       ...this.#history(),
     };
+  }
+
+  followerLags(): FollowerLag[] {
+    return this.#deps.followerLag.report();
   }
 
   stalls(): Stalls {

@@ -105,6 +105,8 @@ function classify(
   if (isLossy && link.silentMs < MAX_LOSSY_SILENCE_MS) return "lossy";
   if (link.oneWay) return "one-way";
   if (link.silentMs > 0 && respondsToAnyMember(cluster, to)) return "down";
+  // No write waits for a learner, which may be a distant standby. Its lag is checked instead.
+  if (from.role === "learner" || to.role === "learner") return undefined;
   // An operator who has raised the heartbeat interval expects a distant peer.
   const slowMs = Math.max(1000 * THRESHOLDS.roundTripWarningSeconds, cluster.heartbeatMs);
   // The starvation meter misses some short pauses, and those add to the round trips.

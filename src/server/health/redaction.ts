@@ -151,6 +151,7 @@ const MEMBER_REPORT: Rules<MemberReport> = {
   gaveUpLeadership: "public",
   leaderPriority: "public",
   links: "public",
+  followerLags: "public",
   starvedPercent: "public",
   settings: "public",
   repairCount: "public",

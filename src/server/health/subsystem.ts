@@ -6,6 +6,7 @@ import type { EventLog } from "../usage/event-log.ts";
 import type { UsageMonitor } from "../usage/usage-monitor.ts";
 import { Diagnostics } from "./diagnostics.ts";
 import { Elections } from "./elections.ts";
+import { FollowerLagMeter } from "./follower-lag.ts";
 import { Health, type HealthSources } from "./health.ts";
 import { LinkMonitor } from "./link-monitor.ts";
 import { OutageRecorder } from "./outage-recorder.ts";
@@ -16,6 +17,7 @@ export interface HealthSubsystem {
   readonly reporter: Health;
   readonly diagnostics: Diagnostics;
   readonly links: LinkMonitor;
+  readonly followerLag: FollowerLagMeter;
   readonly starvation: StarvationMeter;
   readonly elections: Elections;
   readonly stalls: StallMonitor;
@@ -36,6 +38,7 @@ export function createHealth(core: MemberCore, deps: HealthSubsystemDeps): Healt
   const { auth, usage, events, cpuMs } = deps;
   const starvation = new StarvationMeter({ ...core, random: random.fork("starvation"), cpuMs });
   const links = new LinkMonitor({ ...core, starvation });
+  const followerLag = new FollowerLagMeter(core);
   const elections = new Elections(core);
   const stalls = new StallMonitor({ ...core, ...deps });
   const outages = new OutageRecorder({ ...core, stalls, events });
@@ -44,11 +47,12 @@ export function createHealth(core: MemberCore, deps: HealthSubsystemDeps): Healt
     ...core,
     ...deps,
     links,
+    followerLag,
     starvation,
     elections,
     stalls,
     instanceId,
   });
   const diagnostics = new Diagnostics({ ...core, auth, usage, events });
-  return { reporter, diagnostics, links, starvation, elections, stalls, outages };
+  return { reporter, diagnostics, links, followerLag, starvation, elections, stalls, outages };
 }

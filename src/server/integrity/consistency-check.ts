@@ -442,7 +442,11 @@ export class ConsistencyCheck {
 
   /** Requests every peer's checksums, and returns those that arrive. */
   *#probe(options: PeerCallOptions): Task<PeerChecksums[]> {
-    const results = yield* all(this.#peers().map((peer) => this.#probePeer(peer, options)));
+    // Waiting for a standby that is cut off would delay every snapshot and backup of the voters.
+    const peers = this.#peers().filter(
+      ({ id, isLearner }) => !isLearner || this.#deps.network.activeSinceMs(id) !== undefined,
+    );
+    const results = yield* all(peers.map((peer) => this.#probePeer(peer, options)));
     return results.filter((result) => result !== undefined);
   }
 

@@ -413,6 +413,7 @@ export class WriteRate {
 //   runs etcd                     does not run               ignores the peer
 //   unreachable for < 5 minutes   does not run               ignores the peer
 //   unreachable for longer        ignores the peer           ignores the peer
+//   is a learner (no watchers)    ignores the peer           ignores the peer
 //
 // Accepting writes takes priority over keeping history, so a full quota overrides what a peer might
 // need. After five minutes, an unreachable peer's clients have moved to other members. If the peer
@@ -450,7 +451,7 @@ export function retentionResponse({ revision, watched }: RetentionNeeds): Retent
 
 /** Queries all peers and returns the oldest revisions that any of them needs. */
 export function* queryRetention(query: RetentionQuery): Task<PeerRetentionNeeds> {
-  const others = query.members.filter(({ id }) => id !== query.memberId);
+  const others = query.members.filter(({ id, isLearner }) => id !== query.memberId && !isLearner);
   for (const id of query.unreachableSinceMs.keys()) {
     if (!others.some((peer) => peer.id === id)) query.unreachableSinceMs.delete(id);
   }

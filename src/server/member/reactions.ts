@@ -78,6 +78,7 @@ export class Reactions implements ApplyListener {
     admission.memory.update();
     diskHealth.measure();
     health.stalls.tick();
+    health.followerLag.tick();
     health.outages.tick();
     if (this.#isQuarantined) return;
     if (diskHealth.stall.isStalled) replication.reads.expireDuringStall();
@@ -134,6 +135,8 @@ export class Reactions implements ApplyListener {
   }
 
   quotaExceeded(waiter: Waiter | undefined): void {
+    // A learner has no writes to reject, and a standby with a full quota must not stop the voters.
+    if (waiter === undefined && this.#deps.raft.isLearner) return;
     this.#deps.admission.spaceAlarm.raise(waiter);
   }
 

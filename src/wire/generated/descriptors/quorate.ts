@@ -20,6 +20,7 @@ export {
   EventsRequest_DESCRIPTOR,
   EventsResponse_DESCRIPTOR,
   Finding_DESCRIPTOR,
+  FollowerLag_DESCRIPTOR,
   ForecastRequest_DESCRIPTOR,
   ForecastResponse_DESCRIPTOR,
   HealthReportRequest_DESCRIPTOR,

@@ -48,14 +48,17 @@ export function statusScreen(report: HealthReport, useColor: boolean): string {
   const hasMembers = report.members.length > 0;
   const sections = [
     `${colorize(report.status)}: ${printable(report.summary)}\n`,
-    ...(hasMembers ? [memberTable(report.members), endpointTable(report.endpoints)] : []),
+    ...(hasMembers ? [memberTable(report), endpointTable(report.endpoints)] : []),
     ...(hasMembers ? [resourceTable(report), summaryLines(report)] : []),
     ...report.problems.map((problem) => problemText(problem, colorize)),
   ];
   return sections.filter((section) => section !== "").join("\n");
 }
 
-function memberTable(members: readonly MemberHealth[]): string {
+function memberTable(health: HealthReport): string {
+  const { members } = health;
+  // A learner may be a standby, whose lag in time is what a recovery from it would lose.
+  const hasLearner = members.some(({ role }) => role === "learner");
   const rows = members.map((member) => {
     const { role, status, report, etcdVersion, raftLag, reachable } = member;
     // A partitioned member has sent its report directly to this client.
@@ -67,9 +70,18 @@ function memberTable(members: readonly MemberHealth[]): string {
       report?.version ?? (etcdVersion === "" ? "-" : `etcd ${etcdVersion}`),
       report !== undefined && isCurrent ? humanSize(report.dbSize) : "-",
       raftLag < 0 ? "-" : String(raftLag),
+      ...(hasLearner ? [behindText(health, member)] : []),
     ];
   });
-  return alignedTable(["name", "role", "status", "version", "db size", "raft lag"], rows);
+  const headers = ["name", "role", "status", "version", "db size", "raft lag"];
+  return alignedTable(hasLearner ? [...headers, "behind"] : headers, rows);
+}
+
+function behindText({ members, leaderId }: HealthReport, { id }: MemberHealth): string {
+  if (id === leaderId) return "-";
+  const leader = members.find((member) => member.id === leaderId && member.reachable);
+  const lag = leader?.report?.followerLags.find(({ memberId }) => memberId === id);
+  return lag === undefined ? "unknown" : `${Math.floor(lag.lagMs / 1000)}s`;
 }
 
 /** Returns "TLS error" for a TLS failure, and otherwise the last cause in the error chain. */

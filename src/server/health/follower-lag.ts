@@ -1,0 +1,97 @@
+// Measures on the leader how far each member is behind in time: the age of the oldest committed
+// entry that the member has not stored. That is the period of writes that would be lost if the
+// cluster were recovered from this member.
+//
+// Only the leader's monotonic clock is used, so clock skew has no effect. A member that has every
+// entry has no lag, however long the cluster has been idle or the member has been unreachable. The
+// lag is unknown if the member lacks an entry from before this leader's term.
+
+import type { Clock } from "../../io/io.ts";
+import type { Raft } from "../../raft/raft.ts";
+import type { FollowerLag } from "../../wire/generated/messages/quorate.ts";
+
+/**
+ * Beyond this many samples, neighbors are merged. That can overstate the lag of a member that is
+ * catching up by a few percent, but never understates it.
+ */
+const MAX_SAMPLES = 512;
+
+interface FollowerLagDeps {
+  readonly clock: Pick<Clock, "monotonicMs">;
+  readonly raft: Pick<Raft, "isLeader" | "term" | "commit" | "lastIndex" | "status">;
+  readonly memberId: bigint;
+}
+
+export class FollowerLagMeter {
+  readonly #deps: FollowerLagDeps;
+  /** The term in which this member took the samples as the leader. */
+  #term = 0;
+  /** It is not known when the entries up to this index were committed. */
+  #baseIndex = 0;
+  /** The entries up to `index` and after the previous sample were committed from `atMs` on. */
+  #samples: { readonly atMs: number; index: number }[] = [];
+
+  constructor(deps: FollowerLagDeps) {
+    this.#deps = deps;
+  }
+
+  /** Called once per heartbeat interval, which is therefore the resolution. */
+  tick(): void {
+    const { clock, raft } = this.#deps;
+    if (!raft.isLeader) return;
+    if (raft.term !== this.#term) {
+      this.#term = raft.term;
+      this.#baseIndex = raft.lastIndex;
+      this.#samples = [];
+    }
+    if (raft.commit <= (this.#samples.at(-1)?.index ?? this.#baseIndex)) return;
+    this.#samples.push({ atMs: clock.monotonicMs(), index: raft.commit });
+    if (this.#samples.length > MAX_SAMPLES) this.#dropStoredSamples();
+    if (this.#samples.length > MAX_SAMPLES) this.#mergeClosestSamples();
+  }
+
+  /** Returns the members whose lag is known. Empty unless this member is the leader. */
+  report(): FollowerLag[] {
+    const { clock, raft } = this.#deps;
+    if (!raft.isLeader || raft.term !== this.#term) return [];
+    const nowMs = clock.monotonicMs();
+    return this.#measurableMembers().map(([memberId, match]) => {
+      const oldestMissing = this.#samples.find(({ index }) => index > match);
+      return { memberId, lagMs: Math.round(nowMs - (oldestMissing?.atMs ?? nowMs)) };
+    });
+  }
+
+  #matchIndexes(): [id: bigint, match: number][] {
+    const { raft, memberId } = this.#deps;
+    const others = [...raft.status().progress].filter(([id]) => id !== memberId);
+    return others.map(([id, { match }]) => [id, match]);
+  }
+
+  #measurableMembers(): [id: bigint, match: number][] {
+    return this.#matchIndexes().filter(([, match]) => match >= this.#baseIndex);
+  }
+
+  #dropStoredSamples(): void {
+    const matches = this.#matchIndexes().map(([, match]) => match);
+    const stored = matches.reduce((low, match) => Math.min(low, match), this.#deps.raft.commit);
+    this.#baseIndex = Math.max(this.#baseIndex, stored);
+    this.#samples = this.#samples.filter(({ index }) => index > stored);
+  }
+
+  /** Merges the two samples that span the shortest time in proportion to their age. */
+  #mergeClosestSamples(): void {
+    const samples = this.#samples;
+    const newestMs = samples.at(-1)!.atMs;
+    let best = 0;
+    let bestRatio = Number.POSITIVE_INFINITY;
+    for (let at = 0; at + 3 < samples.length; at++) {
+      const endMs = samples[at + 2]!.atMs;
+      const ratio = (endMs - samples[at]!.atMs) / (newestMs - endMs);
+      if (ratio >= bestRatio) continue;
+      best = at;
+      bestRatio = ratio;
+    }
+    samples[best]!.index = samples[best + 1]!.index;
+    samples.splice(best + 1, 1);
+  }
+}
