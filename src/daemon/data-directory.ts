@@ -1,12 +1,17 @@
 // Inspects the data directory before any file in it is opened, to find out whether it is empty,
-// holds a member's data, or holds something else.
+// holds a member's data, or holds something else. Also records what offline tools need to know.
 
 import { statSync } from "node:fs";
 import { join } from "node:path";
+import { isDeepStrictEqual } from "node:util";
 import { quote } from "../cli/go-text.ts";
 import type { EtcdConfig } from "../config/flags.ts";
 import type { Disk } from "../io/io.ts";
+import type { PeerTls } from "../net/peer/peer-tls.ts";
 import { EVICTED_NAME } from "../server/auto-join/evicted-data.ts";
+import { OLD_DATA_NAME } from "../server/bootstrap/old-data.ts";
+import { localRecordsOf } from "../storage/data-dir.ts";
+import { Records } from "../storage/local-record-table.ts";
 import type { ProcessLogger } from "./telemetry/logger.ts";
 
 /**
@@ -17,6 +22,7 @@ export function inspectDataDirectory(config: EtcdConfig, disk: Disk, log: Proces
   const names = listDirectory(config.dataDir, disk, log);
   for (const name of names) {
     if (name === "member" || name === "proxy" || EVICTED_NAME.test(name)) continue;
+    if (OLD_DATA_NAME.test(name)) continue;
     log.warn("found invalid file under data directory", {
       filename: name,
       "data-dir": config.dataDir,
@@ -42,6 +48,24 @@ export function checkPermissions(dataDir: string, log: ProcessLogger): void {
       `directory ${quote(directory)} exist, but the permission is "${modeText(stat.mode)}". ` +
       'The recommended permission is "-rwx------" to prevent possible unprivileged access to the data';
     log.warn("check file permission", { error });
+  }
+}
+
+/** Saves the paths of the peer certificates for `etcdutl recover`, which has no TLS flags. */
+export function recordPeerTls(
+  { config, log }: { readonly config: EtcdConfig; readonly log: ProcessLogger },
+  disk: Disk,
+  tls: PeerTls | undefined,
+): void {
+  const records = localRecordsOf(disk, { dataDir: config.dataDir, walDir: undefined });
+  const files = tls?.dialFiles;
+  try {
+    if (files === undefined) records.remove(Records.peerTls);
+    else if (!isDeepStrictEqual(records.read(Records.peerTls), files)) {
+      records.write(Records.peerTls, files);
+    }
+  } catch (error) {
+    log.warn("failed to record the paths of the peer certificates", { error });
   }
 }
 

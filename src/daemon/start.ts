@@ -33,7 +33,7 @@ import {
   type TlsState,
 } from "./client-ports.ts";
 import { peerTransportOptions, portTls } from "./config/port-tls.ts";
-import { checkPermissions } from "./data-directory.ts";
+import { checkPermissions, recordPeerTls } from "./data-directory.ts";
 import { type LoadedConfig, memberOptions } from "./load-config.ts";
 import { BcryptHasher } from "./passwords/hasher.ts";
 import { type PreparedStart, prepareStart } from "./prepare-start.ts";
@@ -74,8 +74,9 @@ async function startOn(ports: Ports, loaded: LoadedConfig, host: Host): Promise<
   const handshakes = new HandshakeQueue(clock);
   const expiry = new ExpiryMonitor(clock, loaded.log);
   const security = { clock, log: loaded.log, handshakes, expiry };
+  const transportOptions = await peerTransportOptions(loaded.config, security);
   const network = new PeerTransport({
-    ...(await peerTransportOptions(loaded.config, security)),
+    ...transportOptions,
     clock,
     log: loaded.log,
     listeners: ports.peer,
@@ -86,6 +87,7 @@ async function startOn(ports: Ports, loaded: LoadedConfig, host: Host): Promise<
   const resources = { network, clock, disk, prepared, host, security: { tls, handshakes, expiry } };
   const running = new RunningMember(loaded, ports, resources);
   await running.open();
+  recordPeerTls(loaded, disk, transportOptions.tls);
   // Give the host a way to stop the member, because `start` below waits for a quorum.
   host.onAwaitingQuorum(() => running.stop());
   try {

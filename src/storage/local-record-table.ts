@@ -8,7 +8,7 @@
  *
  *   directory   lasts until the operator deletes `member/`
  *   log         replaced by a bootstrap, a restore, or a copy of other WAL and database files
- *   history     replaced by --force-new-cluster
+ *   history     replaced by --force-new-cluster or `etcdutl recover`
  *   database    replaced by a repair
  */
 export const RECORD_SCOPES = ["directory", "log", "history", "database"] as const;
@@ -56,6 +56,15 @@ interface StoredEviction {
   readonly directoryName: string;
 }
 
+/** The paths are absolute, or "" if they are not set. */
+interface StoredPeerTls {
+  readonly certFile: string;
+  readonly keyFile: string;
+  readonly trustedCaFile: string;
+  readonly isSelfSigned: boolean;
+  readonly serverName: string;
+}
+
 interface StoredRestore {
   /** The version of the checksum algorithm. */
   readonly format: number;
@@ -89,6 +98,7 @@ export const Records: {
   readonly joined: LocalRecord<StoredIdentity>;
   readonly owner: LocalRecord<string>;
   readonly evicted: LocalRecord<StoredEviction>;
+  readonly peerTls: LocalRecord<StoredPeerTls>;
   readonly restored: LocalRecord<StoredRestore>;
   readonly incarnation: LocalRecord<StoredAdmissions>;
   readonly provenance: LocalRecord<StoredProvenance>;
@@ -136,6 +146,14 @@ export const Records: {
       action: "discard",
       effect: "the member starts with its data, and learns of its eviction again",
     },
+  },
+  peerTls: {
+    fileName: "quorate-peer-tls",
+    version: 1,
+    description:
+      "The paths of the peer certificates, with which [`etcdutl recover`](integrity.md#recovery-from-quorum-loss) probes the other members",
+    belongsTo: "directory",
+    ifCorrupted: { action: "discard", effect: "the next startup writes it again" },
   },
   restored: {
     fileName: "quorate-restored",

@@ -348,7 +348,7 @@ async function recoverFromQuorumLoss(): Promise<void> {
     await node.until(`kubectl logs ${pod} | grep -c 'the cluster has no quorum'`);
   }
   await runGuide("Recover from quorum loss");
-  assert.doesNotMatch(await node.run("kubectl get pods --output json"), /ETCD_FORCE_NEW_CLUSTER/);
+  assert.doesNotMatch(await node.run("kubectl get pods"), /etcd-recover/);
   await checkCluster(3);
 }
 
@@ -362,7 +362,8 @@ async function restore(): Promise<void> {
   assert.equal(new Set(timelines).size, 2);
   const commands = guideCode("kubernetes", "Install from the backup");
   await node.run(`${list}\ntimeline=${timelines.at(-1)}\n${commands}`);
-  assert.ok((await revision()) > 1e9, "the restore did not bump the revision");
+  // The recovery from quorum loss has bumped it once already.
+  assert.ok((await revision()) > 2e9, "the restore did not bump the revision");
   await checkCluster(3);
   // The users are part of the backup.
   assert.match(await node.run(`${ETCDCTL} auth status`), /Status: true/);

@@ -1,5 +1,5 @@
-// Disaster recovery for simulated clusters: backups, `etcdutl snapshot restore`, and
-// `--force-new-cluster`.
+// Disaster recovery for simulated clusters: backups, `etcdutl snapshot restore`,
+// `--force-new-cluster`, a standby and `etcdutl recover`.
 
 import assert from "node:assert/strict";
 import { gunzipSync } from "node:zlib";
@@ -8,6 +8,11 @@ import type { Disk } from "../../src/io/io.ts";
 import { MemoryDisk } from "../../src/io/memory-disk.ts";
 import { initialMembers } from "../../src/server/bootstrap/boot.ts";
 import { forceNewCluster } from "../../src/server/bootstrap/force-new-cluster.ts";
+import {
+  Recovery,
+  type RecoveryOptions,
+  type RecoveryPlan,
+} from "../../src/server/bootstrap/recover.ts";
 import { clusterIdOf } from "../../src/server/cluster/identity.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
 import { encodeMember } from "../../src/state/members.ts";
@@ -19,6 +24,8 @@ import {
 import { copyBackup, openDatabase } from "../../src/storage/backup/backup.ts";
 import { restoreDataDir } from "../../src/storage/backup/restore.ts";
 import { runTask } from "../support/run-task.ts";
+import { PowerLoss } from "./sim-disk.ts";
+import { urlOf } from "./sim-network.ts";
 import { TestCluster } from "./test-cluster.ts";
 import type { SimMachine, SimWorld } from "./world.ts";
 
@@ -111,27 +118,79 @@ export function restoreMember(
 /** Applies --force-new-cluster to a stopped member's data directory. */
 export async function runForceNewCluster(cluster: TestCluster, at: number): Promise<void> {
   const { clock, disk } = cluster.world.machine(BigInt(at)).start();
-  let isDone = false;
   const options = {
     dataDir: "/data",
     walDir: undefined,
-    maxSnapshots: 5,
-    maxWals: 5,
-    maxLearners: 1,
     backendBatchIntervalMs: 100,
     bootstrapDefragThresholdBytes: 0,
     backendBatchLimit: 10_000,
   };
-  const forced = forceNewCluster({ clock, disk, log: silentLogger, options }).finally(() => {
+  await runToEnd(cluster, at, forceNewCluster({ clock, disk, log: silentLogger, options }));
+}
+
+interface RecoverOverrides extends Partial<RecoveryOptions> {
+  /** Called before the first file is changed. */
+  readonly onPlanned?: () => void;
+}
+
+/** Runs `etcdutl recover` on a stopped member, without probing the other members. */
+export async function runRecover(
+  cluster: TestCluster,
+  at: number,
+  { onPlanned, ...overrides }: RecoverOverrides = {},
+): Promise<RecoveryPlan> {
+  const machine = cluster.world.machine(BigInt(at));
+  const { disk, clock } = cluster.node(at).isRunning ? machine : machine.start();
+  const random = cluster.world.random.fork("recover");
+  const { dataDir, walDir } = cluster.optionsOf(at);
+  const options = { dataDir, walDir, bumpRevision: 1_000_000_000, ...overrides };
+  const recovery = new Recovery({ disk, clock, random }, options);
+  const run = async (): Promise<RecoveryPlan> => {
+    try {
+      const plan = await recovery.plan();
+      onPlanned?.();
+      await recovery.run();
+      return plan;
+    } finally {
+      recovery.close();
+    }
+  };
+  return runToEnd(cluster, at, run());
+}
+
+/** Lets time pass until an offline tool has given member `at` a history of its own. */
+async function runToEnd<Result>(
+  cluster: TestCluster,
+  at: number,
+  tool: Promise<Result>,
+): Promise<Result> {
+  let isDone = false;
+  const settle = (): void => {
     isDone = true;
-  });
-  forced.catch(() => {}); // Rethrown by the final await.
+  };
+  tool.then(settle, settle);
   while (!isDone) {
+    if (cluster.diskOf(at).hasLostPower) throw new PowerLoss();
     cluster.world.runFor(1);
     // Let the pending promises run.
     await new Promise((resolve) => setImmediate(resolve));
   }
-  await forced;
+  const result = await tool;
   const others = cluster.nodes.map(({ number }) => number).filter((number) => number !== at);
   cluster.checks.beginHistory({ except: others });
+  return result;
+}
+
+/** Adds a learner as an operator would, and waits until it has caught up. */
+export function addStandby(cluster: TestCluster, at: number): void {
+  const { membership, members, clusterId } = cluster.leader!;
+  // Members count as connected only after five seconds.
+  cluster.world.runFor(6000);
+  let memberId = 0n;
+  membership.add([urlOf(BigInt(at))], /* isLearner */ true, (_, added) => {
+    memberId = added.id;
+  });
+  assert.ok(cluster.until(() => memberId !== 0n));
+  cluster.start(at, { joined: { memberId, clusterId, members: members.all() } });
+  assert.ok(cluster.awaitReady() && cluster.awaitApplied());
 }

@@ -136,7 +136,7 @@ Each row is a range of restorable revisions. If a row shows no end time, --to-ti
 point in that range, so use --to-revision. MEMBERS counts the members whose files are at this
 location.
 
-A timeline is one history of a cluster. Every restore and every --force-new-cluster starts a new
+A timeline is one history of a cluster. Every restore and recovery from quorum loss starts a new
 timeline, because revision numbers may repeat afterwards.
 
 ${LOCATION_HELP}`,

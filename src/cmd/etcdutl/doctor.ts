@@ -15,12 +15,12 @@ import { latin1 } from "../../base/latin1.ts";
 import { silentLogger } from "../../base/log.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { CommandBody } from "../../cli/command.ts";
-import { defaultConfig } from "../../config/flags.ts";
 import type { Clock, Disk } from "../../io/io.ts";
 import { MemoryDisk } from "../../io/memory-disk.ts";
 import { NodeRandom, randomHashKey } from "../../io/node-random.ts";
 import { recoveryAdvice } from "../../server/bootstrap/advice.ts";
-import { type BootOptions, boot } from "../../server/bootstrap/boot.ts";
+import { boot } from "../../server/bootstrap/boot.ts";
+import { DRY_RUN_OPTIONS } from "../../server/bootstrap/dry-run.ts";
 import { V2DataError } from "../../server/bootstrap/v2-data.ts";
 import { membersFromWal } from "../../server/snapshots/logged-members.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
@@ -63,20 +63,6 @@ const MAX_PREFIX_ROWS = 10;
  * Options for the dry-run startup. The member's real flags are unknown, but none of these options
  * affects whether a member can start.
  */
-const DRY_RUN_OPTIONS: Omit<BootOptions, keyof DataDirOptions> = {
-  ...defaultConfig(),
-  initialCluster: new Map(),
-  initialClusterToken: "",
-  autoJoin: undefined,
-  autoMaintenance: "off",
-  backendBatchIntervalMs: 60_000,
-  backendSmallBatchIntervalMs: undefined,
-  backendBatchLimit: 1_000_000,
-  unsafeNoFsync: true,
-  maxRequestBytes: 0,
-  maxLearners: Number.POSITIVE_INFINITY,
-};
-
 interface CheckResult {
   readonly path: string;
   readonly report: Report;

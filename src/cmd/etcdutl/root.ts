@@ -84,6 +84,12 @@ const commands: readonly Command<UtlSession>[] = [
     load: async () => (await import("./migrate.ts")).migrateCommand,
   },
   {
+    name: "recover",
+    noAbbreviation: true,
+    short: "Turns a stopped member into a new cluster after quorum loss",
+    load: async () => (await import("./recover.ts")).recoverCommand,
+  },
+  {
     name: "snapshot",
     short: "Manages snapshots",
     commands: snapshot,

@@ -4,6 +4,7 @@
 
 import { X509Certificate } from "node:crypto";
 import type { Socket } from "node:net";
+import { resolve } from "node:path";
 import type { ConnectionOptions, SecureContext, TLSSocket } from "node:tls";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
@@ -15,6 +16,14 @@ import { requiresClientCertificate, type TlsOptions } from "../tls/options.ts";
 import { readTlsFile } from "../tls/read-tls-file.ts";
 import { verificationError } from "../tls/tls-error-text.ts";
 import { ReloadingTlsContext } from "../tls/watched-files.ts";
+
+interface PeerDialFiles {
+  readonly certFile: string;
+  readonly keyFile: string;
+  readonly trustedCaFile: string;
+  readonly isSelfSigned: boolean;
+  readonly serverName: string;
+}
 
 export interface PeerTlsDeps {
   readonly clock: Clock;
@@ -70,6 +79,19 @@ export class PeerTls {
     );
     if (canServe && requiresClientCertificate(options))
       warnIfNotClientAuth({ ...options, ...clientPair }, log);
+  }
+
+  /** What another process needs in order to connect to the peers as this member. */
+  get dialFiles(): PeerDialFiles {
+    const { certFile, keyFile, clientCertFile, clientKeyFile, trustedCaFile } = this.#options;
+    const absolute = (path = ""): string => (path === "" ? "" : resolve(path));
+    return {
+      certFile: absolute(clientCertFile || certFile),
+      keyFile: absolute(clientKeyFile || keyFile),
+      trustedCaFile: absolute(trustedCaFile),
+      isSelfSigned: this.#options.isSelfSigned,
+      serverName: this.#options.serverName ?? "",
+    };
   }
 
   /** Sets the callback for peer connections that have passed the handshake and all checks. */

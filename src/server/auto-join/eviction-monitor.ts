@@ -20,8 +20,9 @@ import type { Clock, Disk, Network } from "../../io/io.ts";
 import { all, attempt, sleep, type Task } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { idText, type Members } from "../../state/members.ts";
-import { memberPaths } from "../../storage/data-dir.ts";
+import { localRecordsOf, memberPaths } from "../../storage/data-dir.ts";
 import { hasWal } from "../../storage/wal/segment.ts";
+import { isForcedIncarnation } from "../cluster/incarnation.ts";
 import type { MemberOptions } from "../options.ts";
 import { EvictedData } from "./evicted-data.ts";
 import { IdentityFile } from "./identity-file.ts";
@@ -54,6 +55,7 @@ export class EvictionMonitor {
   readonly #channel: JoinChannel;
   /** Undefined if this member got its ID without --auto-join, for example from a restore. */
   readonly #identityFile: IdentityFile | undefined;
+  readonly #wasForced: boolean;
   #isRemovalReported = false;
   #nextLogMs = 0;
 
@@ -62,6 +64,7 @@ export class EvictionMonitor {
     this.#channel = new JoinChannel(deps.network, deps.options.autoJoin?.secret);
     const identityFile = new IdentityFile(deps.disk, deps.options);
     this.#identityFile = identityFile.read()?.id === deps.memberId ? identityFile : undefined;
+    this.#wasForced = isForcedIncarnation(localRecordsOf(deps.disk, deps.options));
   }
 
   /** Called when this member has applied its own removal, or a peer has reported it. */
@@ -119,12 +122,16 @@ export class EvictionMonitor {
     return isUnsupported && this.#isRemovalReported ? "removed" : "unknown";
   }
 
-  /** Includes the founders, because a learner knows no members until it has received the log. */
+  /**
+   * Includes the founders, because a learner knows no members until it has received the log. After
+   * a recovery from quorum loss, they may still run the old cluster, whose decisions are void.
+   */
   #peerUrls(): (readonly string[])[] {
     const { members, memberId, options } = this.#deps;
     const listed = members.all().filter(({ id }) => id !== memberId);
     const founders = [...options.initialCluster].filter(
-      ([name]) => name !== options.name && !listed.some((member) => member.name === name),
+      ([name]) =>
+        !this.#wasForced && name !== options.name && !listed.some((member) => member.name === name),
     );
     return [...listed.map(({ peerUrls }) => peerUrls), ...founders.map(([, urls]) => urls)];
   }

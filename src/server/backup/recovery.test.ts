@@ -1,7 +1,12 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { CONTINUOUS_BACKUP, keysOf, SimBucket } from "../../../test/simulation/features/archive.ts";
-import { backupOf, restoreMember, runForceNewCluster } from "../../../test/simulation/restoring.ts";
+import {
+  backupOf,
+  restoreMember,
+  runForceNewCluster,
+  runRecover,
+} from "../../../test/simulation/restoring.ts";
 import { TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { MAX_STEPS_PER_SLICE } from "../../io/job-queue.ts";
 import { attempt, sleep, TaskScope } from "../../io/task.ts";
@@ -701,8 +706,9 @@ test("login tokens are not archived", () => {
 });
 
 /** Operations on a stopped member that make its history diverge from the archived one. */
-const BRANCHES: Record<string, (cluster: TestCluster) => Promise<void> | void> = {
+const BRANCHES: Record<string, (cluster: TestCluster) => unknown> = {
   "--force-new-cluster": (cluster) => runForceNewCluster(cluster, 1),
+  "etcdutl recover": (cluster) => runRecover(cluster, 1, { bumpRevision: 0 }),
   "a restore": (cluster) => {
     const machine = cluster.world.machine(1n);
     machine.disk.remove("/data");

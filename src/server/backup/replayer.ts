@@ -16,6 +16,7 @@ import { DEFAULT_STATE_SETTINGS, State } from "../../state/state.ts";
 import { Backend } from "../../storage/backend.ts";
 import { BackupError, copyBackup } from "../../storage/backup/backup.ts";
 import { COMPRESSED_SUFFIX, decompress } from "../../storage/backup/compression.ts";
+import type { WalEntry } from "../../storage/wal/record.ts";
 import { confChangeOf } from "../conf-change.ts";
 import type { ArchiveSource, FullBackup } from "./archive-catalog.ts";
 import type { ArchivedEntry } from "./segment.ts";
@@ -27,7 +28,7 @@ import { writeSnapshot } from "./snapshot-file.ts";
  */
 const BATCH = { batchIntervalMs: 3_600_000, batchLimit: 1_000_000 };
 const MAX_UNCOMMITTED_BYTES = 32 << 20;
-/** A restore replaces the membership, so Raft's view of it is not reconstructed. */
+/** A restore or recovery replaces the membership, so Raft's view of it is not reconstructed. */
 const NO_CONF_STATE = {
   voters: [],
   learners: [],
@@ -116,21 +117,8 @@ export class Replayer {
     const { index, term, checksum } = entry;
     // The backend asserts this, but here the entry is input.
     if (term < this.#backend.term) throw new Error(`entry ${index} belongs to another history`);
-    if (entry.type === EntryType.Normal) {
-      const outcome = apply(state, index, term, entry.data);
-      while (outcome.continuation !== null && !applyNextPart(state, outcome))
-        await this.#waitForPages();
-    } else {
-      state.applyConfChange(index, term, confChangeOf(entry), () => NO_CONF_STATE);
-    }
+    await replayEntry({ state, backend: this.#backend, commit: () => this.#commit() }, entry);
     this.unixMs = entry.unixMs;
-    // Without compaction, a day of history might not fit in memory or within the quota.
-    while (state.compaction.current !== undefined) {
-      state.compaction.step();
-      await this.#waitForPages();
-      if (this.#backend.isOverloaded) await this.#commit();
-    }
-    if (this.#backend.uncommittedBytes >= MAX_UNCOMMITTED_BYTES) await this.#commit();
     // A checksum of 0 means that the member did not record one.
     return checksum === 0 || checksum === state.mvcc.checksums.sum;
   }
@@ -177,11 +165,6 @@ export class Replayer {
     }
   }
 
-  /** Waits until the pages that the last step needed have been read from disk. */
-  #waitForPages(): Promise<void> {
-    return new Promise((resolve) => this.#backend.afterPrefetch(resolve, /* isUrgent */ true));
-  }
-
   #commit(): Promise<void> {
     return this.#waitOrFail((resolve) => this.#backend.commit(resolve));
   }
@@ -190,6 +173,39 @@ export class Replayer {
   #waitOrFail(start: (resolve: () => void, reject: (error: Error) => void) => void): Promise<void> {
     return Promise.race([new Promise<void>(start), this.#failure]);
   }
+}
+
+interface ReplayTarget {
+  readonly state: State;
+  readonly backend: Backend;
+  readonly commit: () => Promise<void>;
+}
+
+/**
+ * Applies an entry outside a running member, including any compaction that it starts.
+ * @throws Error if the entry cannot be applied; the state is then unusable
+ */
+export async function replayEntry(
+  { state, backend, commit }: ReplayTarget,
+  entry: WalEntry,
+): Promise<void> {
+  const { index, term } = entry;
+  /** Waits until the pages that the last step needed have been read from disk. */
+  const waitForPages = () =>
+    new Promise<void>((resolve) => backend.afterPrefetch(resolve, /* isUrgent */ true));
+  if (entry.type === EntryType.Normal) {
+    const outcome = apply(state, index, term, entry.data);
+    while (outcome.continuation !== null && !applyNextPart(state, outcome)) await waitForPages();
+  } else {
+    state.applyConfChange(index, term, confChangeOf(entry), () => NO_CONF_STATE);
+  }
+  // Without compaction, a day of history might not fit in memory or within the quota.
+  while (state.compaction.current !== undefined) {
+    state.compaction.step();
+    await waitForPages();
+    if (backend.isOverloaded) await commit();
+  }
+  if (backend.uncommittedBytes >= MAX_UNCOMMITTED_BYTES) await commit();
 }
 
 /** Fetches a full backup, checks its SHA-256, and leaves the database at `path`. */

@@ -51,14 +51,15 @@ interface ForceDeps {
   readonly options: ForceOptions;
 }
 
-type ForceOptions = Pick<MemberOptions, "dataDir" | BackendOptionName | "maxLearners"> & {
+type ForceOptions = Pick<MemberOptions, "dataDir" | BackendOptionName> & {
   readonly walDir: string | undefined;
-  readonly maxSnapshots: number;
-  readonly maxWals: number;
 };
 
-/** Rejects with an Error if the log or the database cannot be used. */
-export async function forceNewCluster(deps: ForceDeps): Promise<void> {
+/**
+ * Returns the index of the last entry that is kept from the old log. Rejects with an Error if the
+ * log or the database cannot be used.
+ */
+export async function forceNewCluster(deps: ForceDeps): Promise<number> {
   const { clock, disk, log, options } = deps;
   const walDir = options.walDir === "" ? undefined : options.walDir;
   const dataDir = DataDir.open(disk, log, { ...options, walDir });
@@ -74,7 +75,7 @@ export async function forceNewCluster(deps: ForceDeps): Promise<void> {
   if (dataDir.isQuarantined) {
     throw new Error(
       "cannot force a new cluster: this member is quarantined, and its corrupted database was " +
-        `moved to ${dataDir.corruptedPath}; use --force-new-cluster on a healthy member, or see ` +
+        `moved to ${dataDir.corruptedPath}; use a healthy member, or see ` +
         '"etcdctl runbook corrupted-member"',
     );
   }
@@ -82,7 +83,7 @@ export async function forceNewCluster(deps: ForceDeps): Promise<void> {
   try {
     const snapshot = snapshotRecords.at(-1);
     // Without a WAL snapshot record, there is no log to append to.
-    if (snapshot === undefined) return;
+    if (snapshot === undefined) return 0;
     const { wal, contents } = Wal.open(walOptions, snapshot, {
       appliedIndex: backend.appliedIndex,
     });
@@ -97,7 +98,9 @@ export async function forceNewCluster(deps: ForceDeps): Promise<void> {
       // Appending after a gap would corrupt the WAL.
       checkWalEnd(lastIndex, backend.appliedIndex, dataDir);
       const { nodeID, clusterID } = decodeMetadata(contents.metadata);
-      const hardState = contents.hardState ?? { term: 0, vote: 0n, commit: 0 };
+      const stored = contents.hardState ?? { term: 0, vote: 0n, commit: 0 };
+      // A member that has never heard from a leader is in term 0, which no entry may have.
+      const hardState = { ...stored, term: Math.max(1, stored.term) };
       const commit = Math.max(hardState.commit, backend.appliedIndex, snapshot.index);
       const entries = withoutOwnRemoval(contents.entries, nodeID, commit, log);
       const lastKeptIndex = Math.max(commit, entries.at(-1)?.index ?? 0);
@@ -126,6 +129,7 @@ export async function forceNewCluster(deps: ForceDeps): Promise<void> {
         "wal-commit-index": hardState.commit,
         "commit-index": newCommit,
       });
+      return lastKeptIndex;
     } finally {
       wal.close();
     }

@@ -1,5 +1,5 @@
 // Keeps members of a cluster's previous incarnation out of the cluster. A new incarnation begins
-// with each restore from a backup and each --force-new-cluster.
+// with each restore from a backup and each --force-new-cluster, which `etcdutl recover` includes.
 //
 // Member and cluster IDs are derived from the peer URLs and the cluster token, so a restore with
 // the old token reproduces them, and --force-new-cluster keeps them. A host that missed the
@@ -118,6 +118,11 @@ export function recordForcedIncarnation(
     removalIndex,
     tokens: [],
   });
+}
+
+/** Reports whether --force-new-cluster or `etcdutl recover` has been run on this member's log. */
+export function isForcedIncarnation(records: LocalRecords): boolean {
+  return (records.read(Records.incarnation)?.removalIndex ?? 0) > 0;
 }
 
 /**

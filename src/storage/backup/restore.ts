@@ -155,9 +155,6 @@ function editDatabase(options: RestoreOptions, path: string, done: Done): void {
   backend.close(() => done(null));
 }
 
-/**
- * Writes an empty record at the new revision and schedules the compaction of everything up to it.
- */
 function bumpRevision(backend: Backend, log: Logger, amount: number): void {
   let latest = 0;
   backend.scanRecords(/* fromMain */ 0, /* fromSub */ 0, (main) => {
@@ -170,6 +167,14 @@ function bumpRevision(backend: Backend, log: Logger, amount: number): void {
     "bump-amount": amount,
     "new-latest-revision": revision,
   });
+  startAtRevision(backend, log, revision);
+}
+
+/**
+ * Writes an empty record at `revision`, which must be higher than the current one, and schedules
+ * the compaction of everything up to it.
+ */
+export function startAtRevision(backend: Backend, log: Logger, revision: number): void {
   backend.reserveRecord(revision, /* sub */ 0, /* tombstone */ false, /* valueBytes */ 0);
   log.info("marking revision compacted", { revision });
   backend.put(Bucket.meta, MetaKey.scheduledCompactRev, revisionBytes(revision, 0));

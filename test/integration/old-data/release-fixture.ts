@@ -75,6 +75,13 @@ export const SAMPLE_RECORDS: {
   joined: { id: ID, founders: [founder] },
   owner: "m1=https://m1:2380",
   evicted: { memberId: ID, directoryName: "member.evicted-1" },
+  peerTls: {
+    certFile: "/pki/peer.crt",
+    keyFile: "/pki/peer.key",
+    trustedCaFile: "/pki/ca.crt",
+    isSelfSigned: false,
+    serverName: "",
+  },
   restored: { format: 2, index: 3, revision: 4, fingerprint: 5, hasJoined: true },
   incarnation: { unverified: [ID], excluded: [2n], removalIndex: 6, tokens: ["ab".repeat(16)] },
   provenance: { copies: [[ID, 7]], disputes: [[2n, 8]], isLost: false },

@@ -11,8 +11,8 @@ import type { CommandBody } from "../../../cli/command.ts";
 import { errorText } from "../../../client/rpc/error-text.ts";
 import { Cluster } from "../../../client/rpc/generated/cluster.ts";
 import type { Member, MemberListResponse } from "../../../wire/generated/messages/rpc-cluster.ts";
+import { confirm } from "../../common/confirm.ts";
 import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
-import { confirm } from "../session/confirm.ts";
 import type { CtlSession } from "../session/ctl-session.ts";
 import { memberAddView, parsePeerUrls, promoteWhenReady } from "./member.ts";
 
@@ -50,6 +50,9 @@ do not need this command.`,
           `Voting members left: ${voters}.\n  2. Add a learner with the peer URLs ${peerURLs}.\n` +
           (autoPromote.value ? "  3. Promote the learner when it has caught up.\n" : ""),
       );
+      if (members.some((member) => member.isLearner && member !== target)) {
+        session.console.err("There is another learner, so step 2 needs --max-learners above 1.\n");
+      }
       if (!yes.value) await confirm(session.console);
       await cluster.memberRemove({ id: target.id }, session.callOptions);
       const added = await cluster

@@ -24,9 +24,9 @@ import {
   PutResponse_DESCRIPTOR,
 } from "../../../../wire/generated/messages/rpc-kv.ts";
 import { Code } from "../../../../wire/status.ts";
+import { confirm } from "../../../common/confirm.ts";
 import { badArguments, Exit, ExitCode, onlyArgument } from "../../../common/exit.ts";
 import { confirmationView, messageView, tableView, type View } from "../../../common/printers.ts";
-import { confirm } from "../../session/confirm.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
 import { codeOf, queryWithFailover } from "./endpoints.ts";
 import { keyText, warnIfNotEnforced } from "./maintenance.ts";

@@ -25,9 +25,9 @@ import {
   type StatusResponse,
 } from "../../../../wire/generated/messages/rpc-maintenance.ts";
 import { RpcError } from "../../../../wire/status.ts";
+import { confirm } from "../../../common/confirm.ts";
 import { badArguments, Exit, ExitCode } from "../../../common/exit.ts";
 import { alignedTable, render } from "../../../common/printers.ts";
-import { confirm } from "../../session/confirm.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
 
 /**

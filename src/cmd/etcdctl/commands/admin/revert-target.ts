@@ -21,9 +21,9 @@ import type {
 } from "../../../../wire/generated/messages/quorate.ts";
 import { memberNameById } from "../../../../wire/health-report.ts";
 import { isError, RpcError } from "../../../../wire/status.ts";
+import { confirm } from "../../../common/confirm.ts";
 import { Exit, ExitCode } from "../../../common/exit.ts";
 import { ProgressLine } from "../../../common/progress-line.ts";
-import { confirm } from "../../session/confirm.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
 import { endpointClients, queryAll, queryAny, queryWithFailover } from "./endpoints.ts";
 

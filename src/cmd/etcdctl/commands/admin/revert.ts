@@ -27,11 +27,11 @@ import { Kv } from "../../../../client/rpc/kv.ts";
 import { Lease } from "../../../../client/rpc/lease.ts";
 import type { KeyValue } from "../../../../wire/generated/messages/kv.ts";
 import { CompareTarget, type RequestOpInit } from "../../../../wire/generated/messages/rpc-txn.ts";
+import { confirm } from "../../../common/confirm.ts";
 import { badArguments, Exit, ExitCode } from "../../../common/exit.ts";
 import { base64, render } from "../../../common/printers.ts";
 import { ProgressLine } from "../../../common/progress-line.ts";
 import { isDuration, parsePastTime } from "../../../common/time-argument.ts";
-import { confirm } from "../../session/confirm.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
 import {
   type Keyspace,

@@ -389,7 +389,7 @@ function refineNoQuorum(
       summary: "quorum is lost: enough members are running, but they cannot reach each other",
       details: [
         ...problem.details,
-        "Repair the network between the members. Do not use --force-new-cluster.",
+        "Repair the network between the members. Do not force a recovery.",
       ],
       checks: [],
       runbook: "no-leader",
@@ -417,7 +417,7 @@ function refineNoQuorum(
     details: [
       ...problem.details,
       problem.runbook === "quorum-loss"
-        ? `${listOf(names)} may be down, or still serving behind a network partition. Confirm that they are stopped before you use --force-new-cluster.`
+        ? `${listOf(names)} may be down, or still serving behind a network partition. Confirm that they are stopped before you run "etcdutl recover".`
         : `${listOf(names)} may be down, paused, or behind a network partition. Check their hosts, and run this command from another host.`,
     ],
     checks: [],

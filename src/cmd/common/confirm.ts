@@ -1,7 +1,7 @@
 // The confirmation prompt of commands that destroy data or interrupt clients.
 
-import type { Console } from "../../common/console.ts";
-import { Exit, ExitCode } from "../../common/exit.ts";
+import type { Console } from "./console.ts";
+import { Exit, ExitCode } from "./exit.ts";
 
 /**
  * Asks whether to continue. Call it after printing the plan, unless `--yes` was given.

@@ -1,0 +1,94 @@
+// Finds out, without a running member, whether the other members of a cluster have a quorum. It
+// uses only requests that etcd's peer port serves too, and that need no user's credentials.
+
+import type { Network, PeerResponse } from "../../io/io.ts";
+import { PeerError } from "../../io/peer-error.ts";
+import { all, attempt, type Task } from "../../io/task.ts";
+import { quorumOf } from "../../raft/quorum.ts";
+import { idText, type MemberRecord } from "../../state/members.ts";
+import { errorTextOf, queryPeer } from "../peer-http.ts";
+import type { RecoveryPlan } from "./recover.ts";
+
+/** Allows for a TLS handshake between regions. */
+const CONNECT_TIMEOUT_MS = 3000;
+/** Allows for an election, because stopping the local member may have caused one. */
+const READ_TIMEOUT_MS = 5000;
+
+/**
+ *   quorum        it has just served a linearizable read
+ *   no quorum     it is running, but did not serve that read
+ *   unknown       something accepts connections at its URL, but the TLS handshake fails
+ *   unavailable   it is unreachable, or its URL is served by something without this cluster's data
+ */
+export interface ProbedMember {
+  readonly member: MemberRecord;
+  readonly state: "quorum" | "no quorum" | "unknown" | "unavailable";
+  /** Empty if the member has responded. */
+  readonly error: string;
+}
+
+type OldCluster = Pick<RecoveryPlan, "clusterId" | "self" | "others">;
+
+export function probeMembers(
+  network: Pick<Network, "request">,
+  { clusterId, others }: OldCluster,
+): Task<ProbedMember[]> {
+  return all(others.map((member) => probeMember(network, clusterId, member)));
+}
+
+function* probeMember(
+  network: Pick<Network, "request">,
+  clusterId: bigint,
+  member: MemberRecord,
+): Task<ProbedMember> {
+  const read = (response: PeerResponse): void => {
+    if (response.status !== 200) throw new Error(errorTextOf(response));
+    const isOurs = response.headers["x-etcd-cluster-id"] === idText(clusterId);
+    if (!isOurs) throw new Error("cluster ID mismatch");
+  };
+  let tlsError: Error | undefined;
+  const onFailure = (_: string, error: Error): void => {
+    if (error instanceof PeerError && error.kind === "tls") tlsError = error;
+  };
+  const get = (path: string, timeoutMs: number) => {
+    const request = { method: "GET", path, timeoutMs } as const;
+    return attempt(queryPeer({ network, urls: member.peerUrls, request, read, onFailure }));
+  };
+  const failure = yield* get("/members", CONNECT_TIMEOUT_MS);
+  if (failure instanceof Error) {
+    const state = tlsError === undefined ? "unavailable" : "unknown";
+    return { member, state, error: (tlsError ?? failure).message };
+  }
+  // The handler of this path begins with a linearizable read.
+  const result = yield* get("/downgrade/enabled", READ_TIMEOUT_MS);
+  return { member, state: result instanceof Error ? "no quorum" : "quorum", error: "" };
+}
+
+/** Returns why the cluster must not be recovered, or undefined if nothing was found. */
+export function findObstacle(
+  { self, others }: OldCluster,
+  probed: readonly ProbedMember[],
+): string | undefined {
+  if (probed.some(({ state }) => state === "quorum")) {
+    return "the cluster has a working quorum; start this member again, or fence the others first";
+  }
+  const quorum = quorumOf([self, ...others].filter(({ isLearner }) => !isLearner).length);
+  const countVoters = (wanted: ProbedMember["state"]): number =>
+    probed.filter(({ member, state }) => !member.isLearner && state === wanted).length;
+  const running = countVoters("no quorum");
+  const unknown = countVoters("unknown");
+  const own = self.isLearner ? 0 : 1;
+  if (running > 0 && own + running >= quorum) {
+    return (
+      "enough voting members are left for a quorum, so no write has to be lost; start this member " +
+      'again and see "etcdctl runbook no-leader", or fence the others first'
+    );
+  }
+  if (unknown > 0 && own + running + unknown >= quorum) {
+    return (
+      "cannot tell whether the cluster has a quorum, because the TLS handshake with running " +
+      "members fails; repair the certificates, or fence those members first"
+    );
+  }
+  return undefined;
+}

@@ -1,0 +1,223 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { PeerError } from "../../../src/io/peer-error.ts";
+import { findObstacle, probeMembers } from "../../../src/server/bootstrap/quorum-probe.ts";
+import type { Member } from "../../../src/server/member/member.ts";
+import { decodeWatchResponse } from "../../../src/wire/generated/messages/rpc-watch.ts";
+import { addStandby, runRecover } from "../../simulation/restoring.ts";
+import { urlOf } from "../../simulation/sim-network.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
+import { runTask } from "../../support/run-task.ts";
+import { scaled } from "../../support/scale.ts";
+import { FakeWatchSink } from "../../support/watch-sink.ts";
+
+const BUMP = 1_000_000_000;
+
+function write(cluster: TestCluster, member: Member, key: string, value: string): void {
+  cluster.put(member, key, value);
+  assert.ok(cluster.awaitResponses());
+  assert.deepEqual(cluster.failures, []);
+}
+
+function startAlone(cluster: TestCluster, at: number): Member {
+  const member = cluster.start(at);
+  assert.ok(cluster.until(() => cluster.isReady(member)));
+  assert.deepEqual(member.members.confState(), { voters: [member.id], learners: [] });
+  return member;
+}
+
+test("a watch that resumes on a recovered standby is canceled, and misses nothing", async () => {
+  const cluster = TestCluster.started({ size: 1, auth: true });
+  addStandby(cluster, 2);
+  const main = cluster.member(1);
+  cluster.grant(main, 7n, 30);
+  cluster.put(main, "k", "kept", () => {}, 7n);
+  assert.ok(cluster.awaitResponses() && cluster.awaitApplied());
+  cluster.crash(2);
+  cluster.putMany(main, 20);
+  assert.ok(cluster.awaitResponses());
+  cluster.restart(1);
+  const seen = cluster.member(1).status.revision;
+  const seenTerm = cluster.member(1).status.raftStatus().term;
+  cluster.kill(1);
+
+  const plan = await runRecover(cluster, 2);
+  assert.deepEqual([plan.revision, plan.newRevision], [seen - 20, seen - 20 + BUMP]);
+  const standby = startAlone(cluster, 2);
+  assert.equal(standby.status.revision, plan.newRevision);
+  assert.ok(standby.status.raftStatus().term > seenTerm);
+  assert.equal(cluster.read(standby, "k"), "kept");
+  assert.ok(standby.state.authStore.isEnabled);
+  cluster.putMany(standby, 25);
+  assert.ok(cluster.awaitResponses());
+
+  let compactRevision = 0;
+  const sink = new FakeWatchSink((response) => {
+    compactRevision ||= decodeWatchResponse(response).compactRevision;
+  });
+  const stream = standby.watch.openStream(sink, () => {
+    compactRevision = plan.newRevision;
+  });
+  const all = { from: "", to: undefined };
+  standby.watch.create(stream, { ...all, flags: 0, startRevision: seen + 1, id: 0 });
+  assert.ok(cluster.until(() => compactRevision === plan.newRevision));
+
+  // The bump is not in the log, so a new member has to get it with a snapshot.
+  addStandby(cluster, 3);
+  assert.equal(cluster.member(3).status.revision, plan.newRevision + 25);
+  cluster.world.runFor(32_000);
+  assert.equal(cluster.read(standby, "k"), undefined, "the lease should have expired");
+});
+
+test("a voter keeps an acknowledged write that it does not know to be committed", async () => {
+  const cluster = TestCluster.started({ size: 3 });
+  cluster.elect(1);
+  cluster.kill(3);
+  const follower = cluster.member(2);
+  assert.ok(cluster.awaitApplied());
+  // The client gets its response while the new commit index is still on its way.
+  cluster.world.network.degrade(1n, 2n, { extraMs: 50 });
+  cluster.put(cluster.member(1), "k", "v");
+  assert.ok(cluster.awaitResponses());
+  assert.deepEqual([cluster.failures, cluster.read(follower, "k")], [[], undefined]);
+  cluster.kill(1);
+  cluster.crash(2);
+  const plan = await runRecover(cluster, 2, { bumpRevision: 0 });
+  const member = startAlone(cluster, 2);
+  assert.equal(cluster.read(member, "k"), "v");
+  assert.deepEqual(
+    [plan.revision, member.status.revision, member.mvcc.compactRevision > 0],
+    [2, 2, false],
+  );
+});
+
+test("old members exit when they return, even if they have formed a quorum", async () => {
+  const cluster = TestCluster.started({ size: 3 });
+  addStandby(cluster, 4);
+  for (const at of [1, 2, 3, 4]) cluster.kill(at);
+  await runRecover(cluster, 1);
+  const survivor = startAlone(cluster, 1);
+  write(cluster, survivor, "k", "new");
+  const { term } = survivor.status.raftStatus();
+
+  cluster.world.network.isolate(1n);
+  for (const at of [2, 3, 4]) cluster.start(at);
+  assert.ok(cluster.awaitReady());
+  write(cluster, cluster.member(2), "k", "old");
+  cluster.world.network.heal();
+  assert.ok(cluster.until(() => cluster.removed.size === 3));
+  assert.deepEqual([survivor.status.raftStatus().term, cluster.read(survivor, "k")], [term, "new"]);
+});
+
+test("with --auto-join, the old cluster cannot evict the recovered member", async () => {
+  const cluster = TestCluster.started({ size: 3, autoJoin: { spareHosts: 1 } });
+  cluster.checks.failsTest = false;
+  cluster.world.runFor(10_000);
+  const { id } = cluster.member(1);
+  cluster.elect(2);
+  cluster.kill(1);
+  cluster.member(2).membership.evict(id, () => {});
+  assert.ok(cluster.until(() => cluster.member(3).members.isEvicted(id)));
+  await runRecover(cluster, 1);
+  const survivor = startAlone(cluster, 1);
+  // A second voter that never starts leaves the survivor without a leader, so it asks around.
+  survivor.membership.add([urlOf(9n)], /* isLearner */ false, () => {});
+  cluster.world.runFor(30_000);
+  assert.equal(survivor.status.raftStatus().lead, 0n);
+  assert.equal(cluster.node(1).member, survivor);
+});
+
+test("a running member, an empty directory and a learner without data are rejected", async () => {
+  const cluster = TestCluster.started({ size: 1 });
+  await assert.rejects(runRecover(cluster, 1, { dataDir: "/other" }), /has no WAL/);
+  await assert.rejects(runRecover(cluster, 1), /stop the member first/);
+  const joined = { memberId: 5n, clusterId: 6n, members: [] };
+  cluster.start(2, { joined });
+  cluster.stop(2);
+  await assert.rejects(runRecover(cluster, 2), /has never caught up/);
+});
+
+for (const walDir of [undefined, "/wal"]) {
+  test(`recovery survives a crash at any file operation, with --wal-dir=${walDir}`, async () => {
+    const options = { walDir, walSegmentBytes: 1 << 16 };
+    const cluster = TestCluster.started({ size: 1, options });
+    cluster.checks.failsTest = false;
+    addStandby(cluster, 2);
+    write(cluster, cluster.member(1), "k", "v");
+    assert.ok(cluster.awaitApplied());
+    cluster.kill(1);
+    cluster.crash(2);
+    const disk = cluster.diskOf(2);
+    const original = disk.image();
+    const fresh = () => {
+      disk.mount(original.afterCrash(disk.random, ["kept"]));
+      cluster.checks.beginHistory();
+    };
+
+    const outcomes = new Set<string>();
+    for (let call = 1, isDone = false; !isDone; call += scaled(7, 1)) {
+      for (const interrupt of ["crash", "kill"] as const) {
+        for (const startsFirst of [false, true]) {
+          fresh();
+          const onPlanned = () => disk.losePowerAt(call);
+          await runRecover(cluster, 2, { onPlanned }).catch((error) => {
+            if (!disk.hasLostPower) throw error;
+          });
+          isDone = !disk.hasLostPower;
+          cluster.world.machine(2n)[interrupt]();
+          if (startsFirst) {
+            // The directory belongs either to the old member or to the recovered one.
+            const member = cluster.start(2);
+            const isRecovered = member.status.revision > BUMP;
+            const { voters } = member.members.confState();
+            assert.equal(voters.includes(member.id), isRecovered, `call ${call}`);
+            outcomes.add(isRecovered ? "recovered" : "old");
+            cluster.kill(2);
+            if (isRecovered) continue;
+          }
+          const plan = await runRecover(cluster, 2);
+          cluster.world.machine(2n).crash();
+          const member = startAlone(cluster, 2);
+          assert.deepEqual([member.status.revision, cluster.read(member, "k")], [2 + BUMP, "v"]);
+          cluster.kill(2);
+          const copies = disk.list("/data").filter((name) => name !== "member");
+          assert.equal(copies.length, 1, `call ${call}: ${copies}`);
+          assert.ok(plan.isRepeat || plan.oldDataPath === `/data/${copies[0]}`);
+
+          disk.remove("/data/member");
+          disk.rename(`/data/${copies[0]}`, "/data/member");
+          const undone = await runRecover(cluster, 2, { walDir: undefined });
+          assert.deepEqual([undone.self.isLearner, undone.revision], [true, 2]);
+        }
+      }
+    }
+    assert.deepEqual([...outcomes], ["old", "recovered"]);
+  });
+}
+
+test("the probe finds a quorum, or enough voters for one", () => {
+  const cluster = TestCluster.started({ size: 3 });
+  addStandby(cluster, 4);
+  const { clusterId, members } = cluster.member(1);
+  const records = members.all();
+  const obstacleFor = (at: number): string => {
+    const self = records.find(({ name }) => name === `m${at}`)!;
+    const old = { clusterId, self, others: records.filter((other) => other !== self) };
+    const network =
+      cluster.world.network.networkOf(9n) ?? cluster.world.machine(9n).start().network;
+    return findObstacle(old, runTask(probeMembers(network, old), cluster.world)) ?? "none";
+  };
+  cluster.kill(4);
+  assert.match(obstacleFor(4), /has a working quorum/);
+  cluster.elect(1);
+  cluster.kill(1);
+  assert.ok(cluster.until(() => cluster.leader !== undefined));
+  assert.match(obstacleFor(1), /has a working quorum/);
+  cluster.kill(2);
+  assert.match(obstacleFor(1), /enough voting members are left/);
+  assert.equal(obstacleFor(4), "none");
+  cluster.kill(3);
+  assert.equal(obstacleFor(1), "none");
+  for (const to of [1, 2]) cluster.failProbes(9, to, new PeerError("tls", "bad certificate"));
+  assert.match(obstacleFor(4), /cannot tell/);
+});
