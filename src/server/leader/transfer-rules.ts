@@ -34,7 +34,7 @@ export type Reason = Exclude<Criterion, "data">;
 const STABLE_MS = 30_000;
 
 /** A loss of leadership, as this member has observed it. */
-export interface LeadershipLoss {
+interface LeadershipLoss {
   readonly memberId: bigint;
   readonly agoMs: number;
   readonly wasTransfer: boolean;
