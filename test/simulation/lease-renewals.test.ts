@@ -1,11 +1,8 @@
 // Renewals must depend neither on the disk nor on apply, and a revoked lease must use no memory.
-// @isolate
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
-import { setFlagsFromString } from "node:v8";
-import { runInNewContext } from "node:vm";
 import type { Member } from "../../src/server/member/member.ts";
 import {
   decodeLeaseKeepAliveResponse,
@@ -15,6 +12,7 @@ import {
 import { Paths } from "../../src/wire/generated/services.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
 import { FakeStream } from "../support/fake-call.ts";
+import { heldBytes } from "../support/held-bytes.ts";
 import type { SimDisk } from "./sim-disk.ts";
 import { TestCluster } from "./test-cluster.ts";
 
@@ -144,8 +142,7 @@ test("the leader does not keep revoked leases in memory", async () => {
   assert.ok(cluster.until(() => leader.state.leases.count === 0));
   // A WeakRef keeps its target until the end of the event-loop iteration that created it.
   await setImmediate();
-  setFlagsFromString("--expose-gc");
-  runInNewContext("gc")();
+  heldBytes();
   const keptCount = references.filter((reference) => reference.deref() !== undefined).length;
   // Timers are purged in batches of 1,000.
   assert.ok(keptCount <= 1000, `${keptCount} revoked leases are still in memory`);

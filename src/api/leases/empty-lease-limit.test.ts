@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { bytes } from "../../../test/simulation/features/auth.ts";
 import { startMemberWithAuth, startSingleMember } from "../../../test/simulation/test-cluster.ts";
 import { FakeUnary } from "../../../test/support/fake-call.ts";
-import { heldBytes } from "../../../test/support/net/work-meter.ts";
+import { heldBytes } from "../../../test/support/held-bytes.ts";
 import {
   EMPTY_LEASE_ALLOWANCE,
   tooManyEmptyLeases,

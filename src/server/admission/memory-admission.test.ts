@@ -1,5 +1,3 @@
-// @isolate because it measures the heap, which garbage from other test files would distort.
-
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { AppliedState, bytes } from "../../../test/model/applied-state.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
-import { heldBytes } from "../../../test/support/net/work-meter.ts";
+import { heldBytes } from "../../../test/support/held-bytes.ts";
 import { PageFlag } from "./page.ts";
 import { PageCache, ReadAhead } from "./page-cache.ts";
 

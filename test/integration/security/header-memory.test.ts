@@ -18,10 +18,10 @@ import {
 import { defaultLimits, TICK_MS, TICKS_PER_SWEEP } from "../../../src/net/limits.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
 import type { Method } from "../../../src/wire/rpc.ts";
+import { heldBytes } from "../../support/held-bytes.ts";
 import { SteppedClock } from "../../support/manual-clock.ts";
 import { frame, grpcHeaders, headerBlock } from "../../support/net/raw-client.ts";
 import { TestServer } from "../../support/net/test-server.ts";
-import { heldBytes } from "../../support/net/work-meter.ts";
 import { until } from "../../support/until.ts";
 
 type Fields = readonly (readonly [string, string])[];

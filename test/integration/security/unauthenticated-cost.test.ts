@@ -14,13 +14,14 @@ import { Flag, FrameType, PREFACE, Setting } from "../../../src/net/http2/frames
 import { PeerTransport } from "../../../src/net/peer/transport.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
 import type { Method } from "../../../src/wire/rpc.ts";
+import { heldBytes } from "../../support/held-bytes.ts";
 import { SteppedClock } from "../../support/manual-clock.ts";
 import { CertificateAuthority } from "../../support/net/authority.ts";
 import { type FakeClientSocket, FakeListener } from "../../support/net/fake-socket.ts";
 import { RecordingHandlers } from "../../support/net/peers.ts";
 import { frame, grpcHeaders, headerBlock, uint32 } from "../../support/net/raw-client.ts";
 import { TestServer } from "../../support/net/test-server.ts";
-import { heldBytes, workOf } from "../../support/net/work-meter.ts";
+import { workOf } from "../../support/net/work-meter.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
 
 /** The limit on executed steps per input byte. A 10-byte frame may cost 150. */

@@ -1,9 +1,9 @@
 // Measures work deterministically, as V8 block coverage counts (functions, loop bodies and
 // branches) and bytes copied. Unlike time, both are nearly unaffected by load on the host.
+//
+// Importing this module slows down the whole process, so tests that share one must not use it.
 
 import { Session } from "node:inspector";
-import { setFlagsFromString } from "node:v8";
-import { runInNewContext } from "node:vm";
 
 interface Work {
   /** Functions, loop bodies and branches entered. */
@@ -90,17 +90,4 @@ class CopyCount {
       else delete methods[name];
     });
   }
-}
-
-let collect: (() => void) | undefined;
-
-/** Returns the live memory inside and outside V8's heap, after a garbage collection. */
-export function heldBytes(): number {
-  if (collect === undefined) {
-    setFlagsFromString("--expose-gc");
-    collect = runInNewContext("gc") as () => void;
-  }
-  collect();
-  const { heapUsed, external } = process.memoryUsage();
-  return heapUsed + external;
 }
