@@ -122,7 +122,7 @@ test("a unary call sends one framed message and returns the response", async () 
     stream.on("data", (part: Buffer) => parts.push(part));
     stream.on("end", () => respondWith([Buffer.from("world")])(stream, headers));
   });
-  const options = { metadata: { token: "t" }, timeoutMs: 2500 };
+  const options = { metadata: { token: "t" }, timeoutMs: 250_000 };
   const bytes = await channel.unary("/a.B/C", hello, options);
   assert.equal(Buffer.from(bytes).toString(), "world");
   assert.deepEqual(Buffer.concat(parts), Buffer.from("\0\0\0\0\x05hello", "latin1"));
@@ -134,7 +134,7 @@ test("a unary call sends one framed message and returns the response", async () 
   assert.equal(seen["content-type"], "application/grpc");
   const { te, token } = seen;
   assert.deepEqual([te, token], ["trailers", "t"]);
-  assert.equal(seen["grpc-timeout"], "2500m");
+  assert.equal(seen["grpc-timeout"], "250000m");
 });
 
 test("a status other than OK is thrown as an error with its decoded text", async () => {
@@ -407,7 +407,7 @@ const NO_BYTES = new Uint8Array(0);
 async function callUntilProcessed(channel: Channel, path: string): Promise<void> {
   const isProcessed = (error: unknown): boolean => !(error instanceof Unprocessed);
   const attempt = () => channel.unary(path, NO_BYTES, {}).then(() => true, isProcessed);
-  await until(attempt, { ...atIntervals, waitMs: 20_000 });
+  await until(attempt, atIntervals);
 }
 
 test("headers larger than a frame are sent with CONTINUATION frames", async () => {

@@ -450,22 +450,3 @@ test("bytes that are not frames end the connection", async () => {
     assert.ok((await client.goAwayCode()) > 0, bytes.toString("hex", 0, 20));
   }
 });
-
-test("a SETTINGS frame with thousands of window changes is cheap, even with 20,000 open streams", async () => {
-  const streams = 20_000;
-  const client = new RawClient(address).handshake();
-  const held = target.streams.length;
-  for (let at = 0; at < streams; at++) {
-    client.send(client.headers(2 * at + 1, grpcHeaders("/test.T/Bidi")));
-  }
-  await target.until(() => target.streams.length === held + streams);
-  const settings = Array.from({ length: 2700 }, (_, at) => {
-    return Buffer.concat([Buffer.from([0, Setting.InitialWindowSize]), uint32(at)]);
-  });
-  const before = process.cpuUsage().user;
-  client.send(frame(FrameType.Settings, 0, 0, Buffer.concat(settings)));
-  await client.until(() => client.framesOf(FrameType.Settings, 0).length === 2);
-  // Updating every stream for each change would take several seconds.
-  assert.ok(process.cpuUsage().user - before < 1e6);
-  client.destroy();
-});

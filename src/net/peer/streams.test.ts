@@ -319,7 +319,7 @@ test("a removed peer's connections are closed, and it can be added again", async
 });
 
 test("a peer with working streams becomes active again after a POST fails late", async () => {
-  const timeouts = { readMs: 1000 };
+  const timeouts = { dialMs: 1000, readMs: 1000 };
   const [a, b] = [await startNode(A, { timeouts }), await startNode(B, { timeouts })];
   const proxyUrl = await fakePeer((socket) =>
     socket.once("data", (head: Buffer) => {

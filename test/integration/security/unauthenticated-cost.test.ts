@@ -132,6 +132,7 @@ const http2Attacks: Readonly<Record<string, readonly Buffer[]>> = {
 const manyStreamAttacks: Readonly<Record<string, readonly Buffer[]>> = {
   "RST_STREAM of each stream": times(900, (at) => reset(2 * at + 1)),
   "SETTINGS that change all windows": times(500, () => windowSettings(65_536, 65_535)),
+  "a full SETTINGS frame of window changes": [windowSettings(...times(2700, (at) => at))],
   // The window overflow check must not iterate over all streams.
   "SETTINGS after a stream with a large window": times(500, (at) => {
     const update = frame(FrameType.WindowUpdate, 0, newStreamId(at), uint32(0x7fff_ffff - 65_535));

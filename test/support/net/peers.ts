@@ -55,7 +55,8 @@ export async function startNode(id: bigint, options: NodeOptions = {}, port = 0)
     clock,
     log,
     listeners,
-    timeouts: options.timeouts ?? {},
+    // This also lifts the timeout of POSTs, which would lose a message if the host stalled.
+    timeouts: { dialMs: WAIT_MS, ...options.timeouts },
     tls: options.tls === undefined ? undefined : new PeerTls(options.tls, { clock, log }),
   });
   const handlers = new RecordingHandlers(id, options.clusterId ?? CLUSTER_ID);

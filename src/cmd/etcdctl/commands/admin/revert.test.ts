@@ -2,7 +2,7 @@
 // and how it finds the revision for a time if clocks disagree.
 
 import assert from "node:assert/strict";
-import { test } from "node:test";
+import { type TestContext, test } from "node:test";
 import { run } from "../../../../../test/support/fake-etcdctl.ts";
 import { bytes } from "../../../../client/rpc/bytes.ts";
 import {
@@ -109,26 +109,34 @@ async function planWithSkews(skewsMs: readonly number[], ...flags: string[]): Pr
   return out + err;
 }
 
+/** Real time must not pass, because revert rejects a member that responds slowly. */
+function stopClock(t: TestContext): void {
+  t.mock.timers.enable({ apis: ["Date"], now: Date.now() });
+}
+
 const twoMinutesAgo = (): string => `--to-time=${new Date(Date.now() - 120_000).toISOString()}`;
 
-test("a duration selects the right revision, whatever the clocks say", async () => {
+test("a duration selects the right revision, whatever the clocks say", async (t) => {
+  stopClock(t);
   assert.match(await planWithSkews([-600_000, 600_000], "--to-time=2m"), /to revision 2,/);
 });
 
-test("for a timestamp, a member whose clock is wrong is ignored", async () => {
+test("for a timestamp, a member whose clock is wrong is ignored", async (t) => {
+  stopClock(t);
   const output = await planWithSkews([0, -60_000], twoMinutesAgo());
   assert.match(output, /to revision 2,/);
   assert.match(output, /m1:1 is not included: its clock is \w+ behind this host's/);
 });
 
-test("a time is rejected if it depends on clocks that all differ from the client's", async () => {
+test("a time is rejected if it depends on clocks that all differ from the client's", async (t) => {
+  stopClock(t);
   assert.match(await planWithSkews([-60_000], twoMinutesAgo()), /the timestamp is ambiguous/);
   const fromBackups = await planWithSkews([60_000], "--to-time=2m", "--backup-dir=/backups");
   assert.match(fromBackups, /clock is \w+ ahead of this host's; use --to-revision/);
 });
 
 test("a delayed request does not select a revision from after the requested time", async (t) => {
-  t.mock.timers.enable({ apis: ["Date"], now: Date.now() });
+  stopClock(t);
   const { err } = await run(["revert", "/", "--dry-run", "--to-time=2m"], {
     respond({ path, message }) {
       if (path === Paths.Admin.Status) return encodeHealthReport({ unixMs: Date.now() });
