@@ -35,13 +35,14 @@ const FILE_TIMEOUT_MINUTES = Number(process.env["QUORATE_TEST_MINUTES"] ?? 15);
 const SLOW_FILES =
   /\b(golden|membership|mixed-cluster|startup-failures|migration|rounds|runbooks|pages|auto-maintenance[\w-]*)\.test\.ts$/;
 /**
- * A file belongs to the first batch that matches it; see test-batch.ts. The batches take about the
- * same time, and the files of each batch load mostly the same modules.
+ * A file belongs to the first batch that matches it; see test-batch.ts. Each tier runs its
+ * simulated clusters in one batch, because optimizing the server takes seconds in every process.
  */
 const BATCHES = [
-  /^(test\/simulation|src\/api)\//,
-  /^(packages|src\/(net|io|client|proxy|daemon|cmd|cli|console))\//,
+  /^(test\/simulation|src\/(api|server|cmd))\//,
+  /^(packages|src\/(net|io|client|proxy|daemon|cli|console))\//,
   /^(?!test\/(integration|compat)\/)/,
+  /^test\/integration\/(simulation|auth)\//,
 ];
 /** A test file with this comment runs in its own process instead of a batch. */
 const ISOLATE = /^\/\/ @isolate\b/m;
@@ -140,8 +141,10 @@ async function runTests(files: string[]): Promise<void> {
 function toEntryPoints(files: readonly string[]): string[] {
   const directory = mkdtempSync(join(tmpdir(), "quorate-test-"));
   process.once("exit", () => rmSync(directory, { recursive: true }));
+  // A nightly file is slow enough to need a process, and a timeout, of its own.
+  const runsAlone = (file: string) => hasComment(file, ISOLATE) || hasComment(file, NIGHTLY);
   const batchOf = (file: string): number =>
-    hasComment(file, ISOLATE) ? -1 : BATCHES.findIndex((pattern) => pattern.test(file));
+    runsAlone(file) ? -1 : BATCHES.findIndex((pattern) => pattern.test(file));
   const batchByFile = new Map(files.map((file) => [file, batchOf(file)]));
   const filesOf = (batch: number) => files.filter((file) => batchByFile.get(file) === batch);
   const runner = JSON.stringify(new URL("test-batch.ts", import.meta.url));

@@ -8,9 +8,9 @@ import type { Member } from "../../../src/server/member/member.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
 import { WatchFlag } from "../../../src/state/watch/watcher.ts";
 import { decodeWatchResponse } from "../../../src/wire/generated/messages/rpc-watch.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
+import { SimWorld } from "../../simulation/world.ts";
 import { FakeWatchSink } from "../../support/watch-sink.ts";
-import { TestCluster } from "../test-cluster.ts";
-import { SimWorld } from "../world.ts";
 
 const WRITERS = 100;
 const ITERATION_MS = 5;

@@ -3,16 +3,16 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { Member } from "../../src/server/member/member.ts";
-import type { MemberOptions } from "../../src/server/options.ts";
-import { encodePutRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
-import { encodeCompactionRequest } from "../../src/wire/generated/messages/rpc-txn.ts";
-import { Paths } from "../../src/wire/generated/services.ts";
-import { RequestField } from "../../src/wire/internal-raft-request.ts";
-import { Code } from "../../src/wire/status.ts";
-import { FakeStream, type FakeUnary } from "../support/fake-call.ts";
-import { SEED } from "../support/seed.ts";
-import { TestCluster } from "./test-cluster.ts";
+import type { Member } from "../../../src/server/member/member.ts";
+import type { MemberOptions } from "../../../src/server/options.ts";
+import { encodePutRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
+import { encodeCompactionRequest } from "../../../src/wire/generated/messages/rpc-txn.ts";
+import { Paths } from "../../../src/wire/generated/services.ts";
+import { RequestField } from "../../../src/wire/internal-raft-request.ts";
+import { Code } from "../../../src/wire/status.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
+import { FakeStream, type FakeUnary } from "../../support/fake-call.ts";
+import { SEED } from "../../support/seed.ts";
 
 const VALUE = "x".repeat(3000);
 const CLIENTS = 5;

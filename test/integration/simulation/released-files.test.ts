@@ -3,12 +3,12 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { silentLogger } from "../../src/base/log.ts";
-import { TrackedDisk } from "../../src/io/tracked-disk.ts";
-import { SEED } from "../support/seed.ts";
-import { DATABASE, flipBitIn } from "./corruption.ts";
-import { SafetyRule } from "./safety-checks.ts";
-import { TestCluster } from "./test-cluster.ts";
+import { silentLogger } from "../../../src/base/log.ts";
+import { TrackedDisk } from "../../../src/io/tracked-disk.ts";
+import { DATABASE, flipBitIn } from "../../simulation/corruption.ts";
+import { SafetyRule } from "../../simulation/safety-checks.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
+import { SEED } from "../../support/seed.ts";
 
 const KEYS = 100;
 /** Longer than a rename, a directory sync and a shutdown together. */

@@ -6,17 +6,17 @@ import {
   decodeRangeResponse,
   encodeRangeRequest,
   SortOrder,
-} from "../../src/wire/generated/messages/rpc-kv.ts";
+} from "../../../src/wire/generated/messages/rpc-kv.ts";
 import {
   encodeCompactionRequest,
   encodeTxnRequest,
-} from "../../src/wire/generated/messages/rpc-txn.ts";
-import { Paths } from "../../src/wire/generated/services.ts";
-import { RequestField } from "../../src/wire/internal-raft-request.ts";
-import type { ResponseSource, ResponseStream } from "../../src/wire/rpc.ts";
-import { FakeUnary } from "../support/fake-call.ts";
-import { SEED } from "../support/seed.ts";
-import { TestCluster } from "./test-cluster.ts";
+} from "../../../src/wire/generated/messages/rpc-txn.ts";
+import { Paths } from "../../../src/wire/generated/services.ts";
+import { RequestField } from "../../../src/wire/internal-raft-request.ts";
+import type { ResponseSource, ResponseStream } from "../../../src/wire/rpc.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
+import { FakeUnary } from "../../support/fake-call.ts";
+import { SEED } from "../../support/seed.ts";
 
 const KEYS = 2500;
 const ALL = { key: Buffer.of(0), rangeEnd: Buffer.of(0), serializable: true };

@@ -4,8 +4,8 @@ import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
-import { mutants } from "../mutants/mutants.ts";
-import { Scenario } from "./scenario.ts";
+import { mutants } from "../../simulation/mutants/mutants.ts";
+import { Scenario } from "../../simulation/scenarios/scenario.ts";
 
 const FOLDER = join(process.cwd(), "test/simulation/scenarios");
 const covered = new Set<string>();
