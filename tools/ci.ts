@@ -38,7 +38,7 @@ async function runOtherRuntimes(): Promise<void> {
     "release-smoke",
     `npm run release -- --programs ${BINARIES} && export QUORATE_PROGRAMS=$PWD/${BINARIES} && ` +
       "npm test -- test/integration/process && " +
-      "npm test -- test/integration/operate/pages -t backups",
+      "npm test -- test/integration/operate/pages -t 'backup guide'",
   );
   await foreground(
     "embedded-node",

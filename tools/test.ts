@@ -25,7 +25,8 @@ interface TestResult {
   readonly name: string;
   readonly file?: string | undefined;
   readonly nesting: number;
-  readonly details: { readonly duration_ms: number };
+  readonly skip?: string | boolean;
+  readonly details: { readonly duration_ms: number; readonly type?: string };
 }
 
 const SOURCE_FOLDERS = ["src", "packages/client/src", "test", "tools", "bench"];
@@ -116,7 +117,9 @@ async function runTests(files: string[]): Promise<void> {
     ...(pattern === undefined ? {} : { testNamePatterns: [pattern] }),
   });
   const secondsByFile = new Map<string, number>();
+  let hasRunTests = false;
   const record = (test: TestResult) => {
+    hasRunTests ||= test.skip === undefined && test.details.type !== "suite";
     if (test.nesting > 0 || test.file === undefined) return;
     // In a batch, each file is a suite that is named after it.
     const file = files.includes(test.name) ? test.name : relative(ROOT, test.file);
@@ -131,6 +134,9 @@ async function runTests(files: string[]): Promise<void> {
   process.once("exit", (code) => {
     if (files.length > 20) printSlowestFiles(secondsByFile);
     if (code !== 0) console.log(`# To reproduce this run, set QUORATE_TEST_SEED=${SEED}`);
+    if (pattern === undefined || hasRunTests) return;
+    console.error(`no test name matches ${pattern}`);
+    process.exitCode = 1;
   });
 }
 
