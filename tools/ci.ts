@@ -27,7 +27,8 @@ const background = (name: string, command: string) =>
   runner.run({ name, command }, BACKGROUND_NICENESS);
 
 installPackages([CONSOLE]);
-const stockBuilt = background("build-stock", "npm run stock -- --compat");
+// With fewer garbage collections, the Go compiler needs about 20% less CPU time.
+const stockBuilt = background("build-stock", "GOGC=400 npm run stock -- --compat");
 // The unit tests run before the build, to prove that they do not depend on it.
 await foreground("unit", "npm test");
 await foreground("build", "npm run build");
