@@ -5,6 +5,7 @@
 import assert from "node:assert/strict";
 import { type AddressInfo, createServer, type Socket } from "node:net";
 import { after, test } from "node:test";
+import { WAIT_MS } from "../../../test/support/until.ts";
 import type { PeerResponse } from "../../io/io.ts";
 import type { PeerError } from "../../io/peer-error.ts";
 import { all, toPromise } from "../../io/task.ts";
@@ -49,7 +50,7 @@ function call(
 ): Promise<PeerResponse | Error> {
   const body = method === "POST" ? Buffer.from("x") : undefined;
   return new Promise((resolve) => {
-    client.call({ method, url, path, headers: {}, body, timeoutMs: 10_000 }, resolve);
+    client.call({ method, url, path, headers: {}, body, timeoutMs: WAIT_MS }, resolve);
   });
 }
 
@@ -74,7 +75,7 @@ test("an idempotent POST is retried on a new connection", async () => {
   const { url, received } = await startResetting();
   const client = newClient();
   for (const path of ["/first", "/second"]) {
-    const post = { method: "POST", url, path, timeoutMs: 10_000, isIdempotent: true };
+    const post = { method: "POST", url, path, timeoutMs: WAIT_MS, isIdempotent: true };
     assert.ok(!((await toPromise(client.fetch(post))) instanceof Error));
   }
   assert.deepEqual(received.slice(1), ["POST /second HTTP/1.1", "POST /second HTTP/1.1"]);

@@ -13,6 +13,7 @@ import {
   startNode,
 } from "../../../test/support/net/peers.ts";
 import { freePort } from "../../../test/support/ports.ts";
+import { WAIT_MS } from "../../../test/support/until.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { PeerRequest, PeerResponse } from "../../io/io.ts";
 import { NodeClock } from "../../io/node-clock.ts";
@@ -44,7 +45,7 @@ function sendRequest(
   url: string,
   request: PeerRequest,
 ): Promise<PeerResponse | PeerError> {
-  return new Promise((resolve) => from.request(url, request, resolve));
+  return new Promise((resolve) => from.request(url, { timeoutMs: WAIT_MS, ...request }, resolve));
 }
 
 test("a response has its status, headers and body", async () => {

@@ -15,7 +15,7 @@ import {
   RecordingLog,
   startNode,
 } from "../../../test/support/net/peers.ts";
-import { atIntervals, until } from "../../../test/support/until.ts";
+import { atIntervals, until, WAIT_MS } from "../../../test/support/until.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { PeerResponse } from "../../io/io.ts";
 import { NodeClock } from "../../io/node-clock.ts";
@@ -104,6 +104,11 @@ async function pair(a: PeerTlsOptions, b: PeerTlsOptions): Promise<[Node, Node, 
 
 function message(from: Node, to: Node): Message {
   return { ...newMessage(), type: MessageType.MsgHeartbeat, from: from.id, to: to.id, term: 1 };
+}
+
+function getVersion(from: Node, to: Node, bypassesPool = false): Promise<PeerResponse | PeerError> {
+  const request = { method: "GET", path: "/version", bypassesPool, timeoutMs: WAIT_MS } as const;
+  return new Promise((resolve) => from.transport.request(to.url, request, resolve));
 }
 
 async function assertConnected(a: Node, b: Node): Promise<void> {
@@ -208,10 +213,7 @@ for (const [problem, isExpired, expected] of [
     const trustedCaFile = isExpired ? bundle(one, two, next) : bundle(one, two);
     const a = await start(A, options(one, { trustedCaFile }));
     const b = await start(B, options(two, { trustedCaFile }));
-    const request = (bypassesPool: boolean): Promise<PeerResponse | PeerError> =>
-      new Promise((resolve) =>
-        a.transport.request(b.url, { method: "GET", path: "/version", bypassesPool }, resolve),
-      );
+    const request = (bypassesPool: boolean) => getVersion(a, b, bypassesPool);
     assert.ok(!((await request(/* bypassesPool */ false)) instanceof Error));
     writeFileSync(two.certFile, read(next.certFile));
     writeFileSync(two.keyFile, read(next.keyFile));
@@ -228,9 +230,7 @@ test("a server certificate for another host is rejected", async () => {
   const trustedCaFile = bundle(one, two);
   const a = await start(A, options(one, { trustedCaFile }));
   const b = await start(B, options(two, { trustedCaFile }));
-  const response = await new Promise((resolve) =>
-    a.transport.request(b.url, { method: "GET", path: "/version" }, resolve),
-  );
+  const response = await getVersion(a, b);
   assert.equal(
     (response as Error).message,
     "tls: failed to verify certificate: x509: certificate is valid for 127.0.0.9, not 127.0.0.1",
@@ -243,9 +243,7 @@ test("a server's certificate may be for the discovery domain", async () => {
   const b = await start(B, options(two, { trustedCaFile }));
   const requestVersion = async (serverName: string): Promise<unknown> => {
     const a = await start(A, options(one, { trustedCaFile, serverName }));
-    return new Promise((resolve) =>
-      a.transport.request(b.url, { method: "GET", path: "/version" }, resolve),
-    );
+    return getVersion(a, b);
   };
   assert.ok(!((await requestVersion("cluster.example")) instanceof Error));
   assert.match(

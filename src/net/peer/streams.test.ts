@@ -1,7 +1,7 @@
 // Tests failures of the streams between members.
 
 import assert from "node:assert/strict";
-import { type AddressInfo, connect, createServer, type Server, type Socket } from "node:net";
+import { type AddressInfo, connect, createServer, type Server, Socket } from "node:net";
 import { after, test } from "node:test";
 import {
   closeNodes,
@@ -206,7 +206,7 @@ test("a peer that accepts a connection but sends nothing is redialed", async () 
   assert.equal(a.transport.activeSinceMs(B), undefined);
 });
 
-test("a stream that becomes silent is closed", async () => {
+test("a stream that becomes silent is closed", async (t) => {
   const log = new RecordingLog();
   const url = await fakePeer((socket) =>
     onHead(socket, () => {
@@ -215,9 +215,16 @@ test("a stream that becomes silent is closed", async () => {
       socket.write(head);
     }),
   );
-  const a = await startNode(A, { log, timeouts: { readMs: 30, redialMs: 1 } });
+  // A short read timeout could expire before the stream is established, so shorten it afterward.
+  const readMs = 1_000_000;
+  const setTimeout = t.mock.method(Socket.prototype, "setTimeout");
+  const a = await startNode(A, { log, timeouts: { readMs } });
   a.transport.addPeer(B, [url]);
-  await log.until("peer became active");
+  await until(() => log.lines.filter(({ message }) => /^established TCP/.test(message)).length > 1);
+  assert.ok(log.has("peer became active"));
+  for (const socket of setTimeout.mock.calls.map((call) => call.this as Socket)) {
+    if (socket.timeout === readMs) socket.setTimeout(1);
+  }
   await log.until("lost TCP streaming connection with remote peer");
   const lost = log.lines.find((line) => line.message.startsWith("lost TCP"));
   assert.equal(lost?.fields["error"], "i/o timeout");

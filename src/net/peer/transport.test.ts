@@ -10,7 +10,7 @@ import {
   rawRequest,
   startNode,
 } from "../../../test/support/net/peers.ts";
-import { until } from "../../../test/support/until.ts";
+import { until, WAIT_MS } from "../../../test/support/until.ts";
 import { Family } from "../../base/metrics.ts";
 import { type Message, MessageType, newMessage } from "../../wire/generated/messages/raft.ts";
 import { MAX_REMOVED_PEERS } from "./peer-metrics.ts";
@@ -82,9 +82,10 @@ test("each direction has its own streams", async () => {
 });
 
 test("idle connections are evicted above the limit without affecting member streams", async () => {
-  const [a, b] = await pair();
+  const [a, b] = await pair({ timeouts: { readMs: WAIT_MS } });
   a.transport.send([message(MessageType.MsgVote, a, b)]);
   await b.handlers.until(() => b.handlers.messages.length > 0);
+  await until(() => b.transport.activeSinceMs(A) !== undefined);
   const since = b.transport.activeSinceMs(A);
   const { hostname: host, port } = new URL(b.url);
   let openCount = 0;
