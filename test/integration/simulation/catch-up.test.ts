@@ -2,13 +2,13 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { silentLogger } from "../../src/base/log.ts";
-import { sleep } from "../../src/io/task.ts";
-import type { Member } from "../../src/server/member/member.ts";
-import type { MemberOptions } from "../../src/server/options.ts";
-import { listSegments } from "../../src/storage/wal/segment.ts";
-import { restartAsEtcd } from "./roles.ts";
-import { TestCluster } from "./test-cluster.ts";
+import { silentLogger } from "../../../src/base/log.ts";
+import { sleep } from "../../../src/io/task.ts";
+import type { Member } from "../../../src/server/member/member.ts";
+import type { MemberOptions } from "../../../src/server/options.ts";
+import { listSegments } from "../../../src/storage/wal/segment.ts";
+import { restartAsEtcd } from "../../simulation/roles.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
 
 const WAL = "/data/member/wal";
 /** Almost nothing stays in memory, and 20 writes fill more than the WAL that is normally kept. */

@@ -1,9 +1,9 @@
-// Runs the watch simulation. See simulation.ts.
+// Runs the watch simulation. See test/simulation/watch/simulation.ts.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { type Tally, WatchSimulation } from "../../simulation/watch/simulation.ts";
 import { scaled } from "../../support/scale.ts";
-import { type Tally, WatchSimulation } from "./simulation.ts";
 
 const SEEDS = Number(process.env["SIM_SEEDS"] ?? scaled(10, 30));
 const FIRST_SEED = Number(process.env["SIM_FROM"] ?? 1);

@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { simulate } from "../../simulation/cluster/simulation.ts";
 import { scaled } from "../../support/scale.ts";
-import { simulate } from "./simulation.ts";
 
 const SEEDS = Number(process.env["SIM_SEEDS"] ?? scaled(2, 5));
 const FIRST_SEED = Number(process.env["SIM_FROM"] ?? 1);
