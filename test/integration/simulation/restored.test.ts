@@ -1,5 +1,7 @@
 // Tests clusters whose members are restored from the same backup or from different backups, and the
 // consistency check between running members.
+//
+// @isolate because it needs less CPU time in a process of its own.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

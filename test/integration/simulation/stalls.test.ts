@@ -1,6 +1,8 @@
 // Sends the most expensive valid request of each method to a member with many keys, and bounds the
 // work per event-loop iteration, counted in key lookups and record reads. `npm run bench -- stalls`
 // measures the time that the same requests take with a million keys.
+//
+// @isolate because it needs less CPU time in a process of its own.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

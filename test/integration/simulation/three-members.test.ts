@@ -1,5 +1,7 @@
 // Tests a simulated three-member cluster: elections, replication, snapshots, leadership transfer,
 // member removal and lease forwarding.
+//
+// @isolate because it needs less CPU time in a process of its own.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -1,5 +1,7 @@
 // Tests corruption of durable data. The WAL must fail to open, and must not mistake the corruption
 // for a torn write.
+//
+// @isolate because it needs less CPU time in a process of its own.
 
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";

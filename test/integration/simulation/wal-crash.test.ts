@@ -1,5 +1,7 @@
 // Crash tests with random operations. After each crash, the WAL must contain everything that was
 // acknowledged and nothing that was never appended. The same check must then detect injected bugs.
+//
+// @isolate because it needs less CPU time in a process of its own.
 
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
