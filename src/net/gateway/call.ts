@@ -49,6 +49,12 @@ const malformedResponse = new RpcError(
   "etcdserver: malformed response; see the member's log",
 );
 
+/**
+ * Patroni connects to any member in the member list, and tries another one only after Unavailable.
+ * After etcd's FailedPrecondition, it stays with a learner indefinitely and cannot renew its lease.
+ */
+const learnerUnavailable = new RpcError(Code.Unavailable, Errors.NotSupportedForLearner.message);
+
 export class GatewayCall implements UnaryCall, StreamCall, Evictable {
   static {
     containErrors(GatewayCall.prototype, ["reserve", "sendFrom"]);
@@ -232,8 +238,9 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
 
   #fail(error: RpcError, endedByMethod: boolean): void {
     this.#finish(endedByMethod, error);
-    if (this.#isUnary) this.#output.fail(error);
-    else this.#messages.afterPending(() => this.#output.failStream(error));
+    const sent = error === Errors.NotSupportedForLearner ? learnerUnavailable : error;
+    if (this.#isUnary) this.#output.fail(sent);
+    else this.#messages.afterPending(() => this.#output.failStream(sent));
   }
 
   #finish(endedByMethod: boolean, error: RpcError | null): void {

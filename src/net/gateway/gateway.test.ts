@@ -204,6 +204,7 @@ const methods: MethodTable = new Map<string, Method>([
   [Paths.KV.Range, range],
   [Paths.KV.Compact, failing(Errors.Compacted)],
   [Paths.Auth.UserList, failing(Errors.InvalidAuthToken)],
+  [Paths.Lease.LeaseGrant, failing(Errors.NotSupportedForLearner)],
   [Paths.KV.DeleteRange, undecodable],
   [Paths.Lease.LeaseKeepAlive, keepAlive],
   [Paths.Watch.Watch, watch],
@@ -550,6 +551,17 @@ test("a stream's error is the HTTP status before the first response, and the las
     !log.some((line) => line.includes("cancelled")),
     "a method that ends its call is not canceled",
   );
+});
+
+test("a learner's rejection is Unavailable, so that Patroni tries another member", async () => {
+  const status =
+    /^HTTP\/1.1 503 .*"code":14, ?"message":"etcdserver: rpc not supported for learner"/s;
+  assert.match(await roundTrip("POST /v3/lease/grant", "{}"), status);
+  log.length = 0;
+  const stream = roundTrip("POST /v3/watch", "");
+  await noted("watch opened");
+  watchCall!.fail(Errors.NotSupportedForLearner);
+  assert.match(await stream, status);
 });
 
 test("a stream with a single request sends all of its responses", async () => {

@@ -5,8 +5,8 @@
 //                       JSON → protobuf         │ GatewayCall
 //   HttpOutput ◄──────── protobuf → JSON ◄──────┘
 //
-// Status codes, headers and error messages match etcd's grpc-gateway. CORS and Host checks are in
-// http1/web-requests.ts.
+// Status codes, headers and error messages match etcd's grpc-gateway, except for the code with
+// which a learner rejects a request. CORS and Host checks are in http1/web-requests.ts.
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Timer } from "../../io/io.ts";
