@@ -22,9 +22,10 @@ import { condaBinaries } from "../../tools/conda.ts";
 import { run } from "../../tools/run.ts";
 import { stockBinaries } from "../../tools/stock.ts";
 import { guideCode } from "../support/guide.ts";
+import { runIsolated } from "../support/isolation.ts";
 import { findRoot } from "../support/repository.ts";
 import { startS3Server } from "../support/s3-server.ts";
-import { KubernetesNode, NODE_ADDRESS, runIsolated } from "./kubernetes-node.ts";
+import { KubernetesNode, NODE_ADDRESS } from "./kubernetes-node.ts";
 import { dependencyWithoutTls, dependencyWithPassword, moveFromBitnami } from "./parent-chart.ts";
 
 /** The Go modules that contain the CRDs, each with the files that the chart needs. */
@@ -79,13 +80,13 @@ for (const name of selected) {
   assert.ok(name in SCENARIOS, `unknown scenario ${name}; choose from ${Object.keys(SCENARIOS)}`);
 }
 
-const directory = process.env["QUORATE_NODE_DIRECTORY"] ?? prepareAndRunIsolated();
+const directory = process.env["QUORATE_NODE_DIRECTORY"] ?? (await prepareAndRunIsolated());
 const node = new KubernetesNode(directory);
 /** The keys that the cluster has acknowledged so far. */
 const writtenKeys: string[] = [];
 
 /** Downloads and builds everything, and then runs the test in namespaces without a network. */
-function prepareAndRunIsolated(): never {
+async function prepareAndRunIsolated(): Promise<never> {
   const directory = mkdtempSync(join(tmpdir(), "quorate-deploy-"));
   console.log(`working in ${directory}`);
   const image = join(directory, "image.tar");
@@ -110,7 +111,7 @@ function prepareAndRunIsolated(): never {
     "seaweedfs",
   ] as const;
   const path = [join(findRoot(), "bin"), ...packages.map(condaBinaries), process.env["PATH"]];
-  const code = runIsolated({ QUORATE_NODE_DIRECTORY: directory, PATH: path.join(":") });
+  const code = await runIsolated({ QUORATE_NODE_DIRECTORY: directory, PATH: path.join(":") });
   if (code === 0) rmSync(directory, { recursive: true });
   process.exit(code);
 }

@@ -12,12 +12,12 @@ import https from "node:https";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
+import { runIsolated } from "../support/isolation.ts";
 import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { CertificateAuthority } from "../support/net/authority.ts";
 import { freePort, freePorts } from "../support/ports.ts";
 import { programPath } from "../support/programs.ts";
 import { until } from "../support/until.ts";
-import { runIsolated } from "./kubernetes-node.ts";
 
 const APPLICATION_HOST = "127.0.0.21";
 const RENEWAL_PERIOD_MS = 2000;
@@ -26,7 +26,7 @@ const WARM_UP_MS = 10_000;
 const DETECTION_TIMEOUT_MS = 60_000;
 
 if (process.env["FIREWALL_ISOLATED"] === undefined) {
-  process.exit(runIsolated({ FIREWALL_ISOLATED: "1" }));
+  process.exit(await runIsolated({ FIREWALL_ISOLATED: "1" }));
 }
 execFileSync("ip", ["link", "set", "lo", "up"]);
 const root = mkdtempSync(join(tmpdir(), "quorate-firewall-"));

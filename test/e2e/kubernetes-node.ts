@@ -7,7 +7,7 @@
 // and containers. Containers get no cgroups of their own, so resource limits are not enforced.
 
 import assert from "node:assert/strict";
-import { execFile, spawn, spawnSync } from "node:child_process";
+import { execFile, spawn } from "node:child_process";
 import { mkdirSync, openSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -22,17 +22,6 @@ const KUBECONFIG = "/etc/kubernetes/super-admin.conf";
 const COMMAND_TIMEOUT_MS = 400_000;
 /** Enough for every claim of a test run, because released volumes are not reused. */
 const VOLUME_COUNT = 40;
-
-/** Runs this program again in new namespaces, with additional variables. Returns its exit code. */
-export function runIsolated(variables: Readonly<Record<string, string>>): number {
-  const namespaces = ["--mount", "--net", "--pid", "--uts", "--mount-proc", "--kill-child"];
-  // The shell stays process 1, and reaps orphaned processes.
-  const init = ["bash", "-c", '"$@"; exit', "init"];
-  const command = [process.execPath, ...process.execArgv, ...process.argv.slice(1)];
-  const env = { ...process.env, ...variables };
-  const args = [...namespaces, ...init, ...command];
-  return spawnSync("unshare", args, { env, stdio: "inherit" }).status ?? 1;
-}
 
 export class KubernetesNode {
   readonly #directory: string;

@@ -1,6 +1,6 @@
 // One PostgreSQL server and the Patroni process that manages it.
 
-import { type ChildProcess, spawn, spawnSync } from "node:child_process";
+import { type ChildProcess, execFileSync, spawn, spawnSync } from "node:child_process";
 import { once } from "node:events";
 import {
   chownSync,
@@ -12,51 +12,60 @@ import {
   readFileSync,
   writeFileSync,
 } from "node:fs";
+import { userInfo } from "node:os";
 import { join } from "node:path";
 import { parse } from "yaml";
 import { guideCode } from "../support/guide.ts";
 
-export interface SpawnOptions {
-  readonly uid: number;
-  readonly gid: number;
+interface PostgresOptions {
+  /** The server's directory is created in this one. */
+  readonly parent: string;
   /** The directory of `patroni`. */
   readonly bin: string;
+  /** Overrides the settings in docs/guides/patroni.md. */
+  readonly etcd3: object;
+  /** Overrides Patroni's defaults for the cluster-wide settings. */
+  readonly dcs?: object;
+  /** The server's address, and an nsenter command that enters its namespace. Default: loopback. */
+  readonly host?: { readonly address: string; readonly nsenter: readonly string[] };
 }
 
+const PATRONI = "patroni[etcd3,psycopg2-binary]==4.1.5";
 const FIRST_PORT = 15400;
 const LOG_TAIL_CHARACTERS = 3000;
-const PASSWORD = "secret";
+export const PASSWORD = "secret";
 
 export class Postgres {
   readonly name: string;
+  readonly address: string;
+  readonly sqlPort: number;
   readonly #directory: string;
-  readonly #spawnOptions: SpawnOptions;
-  readonly #sqlPort: number;
+  readonly #options: PostgresOptions;
+  readonly #user = databaseUser();
   readonly #restPort: number;
   #patroni: ChildProcess | undefined;
 
-  constructor(
-    number: 1 | 2,
-    parent: string,
-    endpoints: readonly string[],
-    spawnOptions: SpawnOptions,
-  ) {
+  constructor(number: 1 | 2, options: PostgresOptions) {
     this.name = `pg${number}`;
-    this.#spawnOptions = spawnOptions;
-    this.#sqlPort = FIRST_PORT + 2 * number;
+    this.address = options.host?.address ?? "127.0.0.1";
+    this.#options = options;
+    this.sqlPort = FIRST_PORT + 2 * number;
     this.#restPort = FIRST_PORT + 2 * number + 1;
-    this.#directory = join(parent, this.name);
+    this.#directory = join(options.parent, this.name);
     mkdirSync(this.#directory, { mode: 0o700 });
-    chownSync(this.#directory, spawnOptions.uid, spawnOptions.gid);
-    writeFileSync(this.#configFile, this.#config(endpoints));
+    chownSync(this.#directory, this.#user.uid, this.#user.gid);
+    writeFileSync(this.configFile, this.#config());
   }
 
   start(): void {
     const log = openSync(join(this.#directory, "patroni.log"), "a");
-    const { uid, gid, bin } = this.#spawnOptions;
-    this.#patroni = spawn(join(bin, "patroni"), [this.#configFile], {
-      uid,
-      gid,
+    const { bin, host } = this.#options;
+    const { uid, gid } = this.#user;
+    // Only root can enter a namespace, so nsenter changes the user afterward.
+    const prefix = host === undefined ? [] : [...host.nsenter, `-S${uid}`, `-G${gid}`];
+    const [program, ...args] = [...prefix, join(bin, "patroni"), this.configFile];
+    this.#patroni = spawn(program, args, {
+      ...(host === undefined ? { uid, gid } : {}),
       cwd: this.#directory,
       stdio: ["ignore", log, log],
       env: { PATH: process.env["PATH"], HOME: this.#directory, LC_ALL: "C.UTF-8" },
@@ -85,9 +94,15 @@ export class Postgres {
     return this.#probe("primary");
   }
 
-  /** Reports whether the server is a replica that streams from the primary. */
+  /** Reports whether the server is a running replica. */
   async isReplica(): Promise<boolean> {
     return (await this.#probe("replica")) && (await this.#status())["state"] !== "starting";
+  }
+
+  /** Unlike `isReplica`, this is false for a replica that cannot follow the primary. */
+  async isStreaming(): Promise<boolean> {
+    if (!(await this.#probe("replica"))) return false;
+    return (await this.#status())["replication_state"] === "streaming";
   }
 
   async timeline(): Promise<unknown> {
@@ -103,7 +118,7 @@ export class Postgres {
   }
 
   sql(text: string, options: { mayFail?: boolean } = {}): string {
-    const target = ["-h", "127.0.0.1", "-p", String(this.#sqlPort), "-U", "postgres"];
+    const target = ["-h", this.address, "-p", String(this.sqlPort), "-U", "postgres"];
     const result = spawnSync("psql", [...target, "-qtA", "-c", text, "postgres"], {
       env: { PATH: process.env["PATH"], PGPASSWORD: PASSWORD, PGCONNECT_TIMEOUT: "3" },
       encoding: "utf8",
@@ -117,16 +132,16 @@ export class Postgres {
     return existsSync(path) ? readFileSync(path, "utf8").slice(-LOG_TAIL_CHARACTERS) : "";
   }
 
+  get configFile(): string {
+    return join(this.#directory, "patroni.json");
+  }
+
   get #restUrl(): string {
-    return `http://127.0.0.1:${this.#restPort}`;
+    return `http://${this.address}:${this.#restPort}`;
   }
 
   get #dataDir(): string {
     return join(this.#directory, "data");
-  }
-
-  get #configFile(): string {
-    return join(this.#directory, "patroni.json");
   }
 
   async #probe(path: string): Promise<boolean> {
@@ -142,9 +157,9 @@ export class Postgres {
   }
 
   /** Returns the configuration as JSON, which is valid YAML. */
-  #config(endpoints: readonly string[]): string {
-    const sql = `127.0.0.1:${this.#sqlPort}`;
-    const restAddress = `127.0.0.1:${this.#restPort}`;
+  #config(): string {
+    const sql = `${this.address}:${this.sqlPort}`;
+    const restAddress = `${this.address}:${this.#restPort}`;
     const user = (username: string) => ({ username, password: PASSWORD });
     const binDir = process.env["PG_BIN"] ?? debianBinDir();
     const documented = parse(guideCode("patroni", "Configure Patroni", "yaml"));
@@ -152,11 +167,9 @@ export class Postgres {
       ...documented,
       name: this.name,
       restapi: { listen: restAddress, connect_address: restAddress },
-      etcd3: { ...documented.etcd3, hosts: endpoints },
+      etcd3: { ...documented.etcd3, ...this.#options.etcd3 },
       bootstrap: {
-        // With a retry_timeout of 3 s, Patroni demotes the primary when the etcd leader is killed,
-        // because an election takes one to two seconds. This also happens with stock etcd.
-        dcs: { ttl: 20, loop_wait: 2, retry_timeout: 8, maximum_lag_on_failover: 1048576 },
+        dcs: { maximum_lag_on_failover: 1048576, ...this.#options.dcs },
         initdb: [{ encoding: "UTF8" }, "data-checksums"],
       },
       postgresql: {
@@ -171,11 +184,31 @@ export class Postgres {
           rewind: user("rewinder"),
         },
         parameters: { unix_socket_directories: this.#directory, shared_buffers: "32MB" },
-        pg_hba: ["host all all 127.0.0.1/32 md5", "host replication all 127.0.0.1/32 md5"],
+        pg_hba: ["host all all all md5", "host replication all all md5"],
         use_pg_rewind: true,
       },
     });
   }
+}
+
+/** PostgreSQL refuses to run as root. */
+function databaseUser(): { readonly uid: number; readonly gid: number } {
+  if (userInfo().uid !== 0) return { uid: userInfo().uid, gid: userInfo().gid };
+  const id = (flag: string): number => Number(execFileSync("id", [flag, "postgres"]));
+  return { uid: id("-u"), gid: id("-g") };
+}
+
+/** Returns the directory of `patroni`, after installing it in `directory` if necessary. */
+export function patroniBin(directory: string): string {
+  const given = process.env["PATRONI_BIN"];
+  if (given !== undefined) return given;
+  const venv = join(directory, "venv");
+  // Use the system's Python, because the database user may not be able to read one in a home
+  // directory.
+  execFileSync("/usr/bin/python3", ["-m", "venv", venv]);
+  const pip = spawnSync(join(venv, "bin", "pip"), ["install", "-q", PATRONI], { stdio: "inherit" });
+  if (pip.status !== 0) throw new Error("Patroni cannot be installed");
+  return join(venv, "bin");
 }
 
 /** Debian does not put the server binaries in PATH. */

@@ -5,22 +5,26 @@
 //   npm run test:e2e -- patroni      bootstrap, switchover, failover, leader failure, restore
 
 import assert from "node:assert/strict";
-import { execFile, execFileSync, spawnSync } from "node:child_process";
+import { execFile } from "node:child_process";
 import { chmodSync, mkdtempSync, rmSync } from "node:fs";
-import { tmpdir, userInfo } from "node:os";
+import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 import { guideCode } from "../support/guide.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
 import { ProcessCluster } from "../support/process-cluster.ts";
-import { Postgres, type SpawnOptions } from "./patroni-node.ts";
+import { Postgres, patroniBin } from "./patroni-node.ts";
 
-const PATRONI = "patroni[etcd3,psycopg2-binary]==4.1.5";
 const HEALTHY_WITHIN_MS = 30_000;
 const CHANGE_WITHIN_MS = 90_000;
 /** The PostgreSQL primary must not change for this long after a Quorate member fails. */
 const STABLE_MS = 15_000;
+/**
+ * With a retry_timeout of 3 s, Patroni demotes the primary when the etcd leader is killed, because
+ * an election takes one to two seconds. This also happens with stock etcd.
+ */
+const TIMERS = { ttl: 20, loop_wait: 2, retry_timeout: 8 };
 
 type DcsMember = ProcessCluster["members"][number];
 
@@ -33,20 +37,21 @@ class Scenario {
   static async begin(): Promise<Scenario> {
     const directory = mkdtempSync(join(tmpdir(), "quorate-patroni-"));
     chmodSync(directory, 0o755);
-    const spawnOptions: SpawnOptions = { ...databaseUser(), bin: patroniBin(directory) };
+    const bin = patroniBin(directory);
     // The guide's retry_timeout assumes the default election timeout.
     const cluster = await ProcessCluster.create(directory, [OUR_ETCD, OUR_ETCD, OUR_ETCD], {
       hasDefaultTimeouts: true,
     });
     for (const member of cluster.members) member.start();
     await cluster.untilHealthy(HEALTHY_WITHIN_MS);
-    return new Scenario(directory, cluster, spawnOptions);
+    return new Scenario(directory, cluster, bin);
   }
 
-  private constructor(directory: string, cluster: ProcessCluster, spawnOptions: SpawnOptions) {
+  private constructor(directory: string, cluster: ProcessCluster, bin: string) {
     this.#directory = directory;
     this.#cluster = cluster;
-    const of = (number: 1 | 2) => new Postgres(number, directory, cluster.endpoints, spawnOptions);
+    const settings = { parent: directory, bin, etcd3: { hosts: cluster.endpoints }, dcs: TIMERS };
+    const of = (number: 1 | 2) => new Postgres(number, settings);
     this.nodes = [of(1), of(2)];
   }
 
@@ -170,25 +175,6 @@ class Scenario {
       return replica.sql(count, { mayFail: true }).trim() === "1";
     });
   }
-}
-
-/** PostgreSQL refuses to run as root. */
-function databaseUser(): Pick<SpawnOptions, "uid" | "gid"> {
-  if (userInfo().uid !== 0) return { uid: userInfo().uid, gid: userInfo().gid };
-  const id = (flag: string): number => Number(execFileSync("id", [flag, "postgres"]));
-  return { uid: id("-u"), gid: id("-g") };
-}
-
-function patroniBin(directory: string): string {
-  const given = process.env["PATRONI_BIN"];
-  if (given !== undefined) return given;
-  const venv = join(directory, "venv");
-  // Use the system's Python, because the database user may not be able to read one in a home
-  // directory.
-  execFileSync("/usr/bin/python3", ["-m", "venv", venv]);
-  const pip = spawnSync(join(venv, "bin", "pip"), ["install", "-q", PATRONI], { stdio: "inherit" });
-  if (pip.status !== 0) throw new Error("Patroni cannot be installed");
-  return join(venv, "bin");
 }
 
 async function until(what: string, holds: () => Promise<boolean>): Promise<void> {

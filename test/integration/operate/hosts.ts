@@ -23,8 +23,12 @@ import { atIntervals, until } from "../../support/until.ts";
 
 export const HOST_NAMES = ["n1", "n2", "n3"] as const;
 export type MemberHost = (typeof HOST_NAMES)[number];
+/** The standby of docs/guides/sites.md. It runs only the code blocks that name it. */
+const STANDBY = "n4";
+export type ServerHost = MemberHost | typeof STANDBY;
+const SERVER_HOSTS: readonly ServerHost[] = [...HOST_NAMES, STANDBY];
 /** "ca" holds the CA key and runs no member. */
-type HostName = MemberHost | "ca";
+type HostName = ServerHost | "ca";
 type Directory = "guides" | "runbooks";
 
 const DIRECTORIES = ["/etc/default", "/etc/etcd", "/var/lib/etcd", "/var/backups/etcd"];
@@ -39,6 +43,13 @@ interface HostsOptions {
   readonly tls?: boolean;
   /** Selects which variant of a runbook is run. Default: systemd. */
   readonly deployment?: "systemd" | "kubeadm";
+  /** The paths of additional programs, or of replacements for Quorate's, by name. */
+  readonly programs?: Readonly<Record<string, string>>;
+  /**
+   * Returns a command prefix that enters a host's network namespace, in which the host has the
+   * address that the documents give it. Default: the hosts have loopback addresses.
+   */
+  readonly enter?: (host: ServerHost) => readonly string[];
 }
 
 interface CommandResult {
@@ -67,19 +78,21 @@ export class Hosts {
   readonly offline: Set<HostName> = new Set();
   readonly #root = mkdtempSync(join(tmpdir(), "quorate-operate-"));
   /** The loopback network 127.x.y.0 of this process, so that test files can run concurrently. */
-  readonly #network =
+  readonly #network: string =
     `127.${1 + (process.pid % 250)}.${1 + (Math.floor(process.pid / 250) % 250)}.`;
   readonly #options: Required<HostsOptions>;
 
-  constructor({ tls = false, deployment = "systemd" }: HostsOptions = {}) {
-    this.#options = { tls, deployment };
+  constructor({ tls = false, deployment = "systemd", programs = {}, enter }: HostsOptions = {}) {
+    this.#options = { tls, deployment, programs, enter: enter ?? (() => []) };
+    if (enter !== undefined) this.#network = "10.0.0.";
     const bin = join(this.#root, "bin");
     mkdirSync(bin);
     for (const name of ["etcd", "etcdctl", "etcdutl"] satisfies ProgramName[]) {
-      symlinkSync(programPath(name), join(bin, name));
+      if (!(name in programs)) symlinkSync(programPath(name), join(bin, name));
     }
+    for (const [name, path] of Object.entries(programs)) symlinkSync(path, join(bin, name));
     mkdirSync(this.path("ca", ""));
-    for (const host of HOST_NAMES) {
+    for (const host of SERVER_HOSTS) {
       for (const directory of DIRECTORIES)
         mkdirSync(this.path(host, directory), { recursive: true });
       for (const file of ["journal", "etc/default/etcd"]) this.write(host, file, "");
@@ -88,7 +101,7 @@ export class Hosts {
 
   /** Kills all processes of the hosts and deletes their files. */
   close(): void {
-    for (const host of HOST_NAMES) {
+    for (const host of SERVER_HOSTS) {
       for (const file of ["kubelet.pid", "pid", "side.pid"]) {
         const path = this.path(host, file);
         if (!existsSync(path)) continue;
@@ -111,7 +124,7 @@ export class Hosts {
   }
 
   /** Returns the real client URL of a host's member. */
-  endpoint(host: MemberHost): string {
+  endpoint(host: ServerHost): string {
     return this.#localize(host, `https://${addressOf(host)}:2379`);
   }
 
@@ -173,8 +186,10 @@ export class Hosts {
     // The documents only sleep in retry loops, which can poll faster here.
     const script = `sleep() { command sleep 0.2; }\n${this.#localize(host, commands)}`;
     const options = { cwd: env.HOST, env, timeout: BLOCK_TIMEOUT_MS, maxBuffer: 1 << 26 };
+    const prefix = host === "ca" ? [] : this.#options.enter(host);
+    const [program, ...args] = [...prefix, "bash", "-c", script];
     return new Promise((resolve) => {
-      execFile("bash", ["-c", script], options, (error, stdout, stderr) => {
+      execFile(program, args, options, (error, stdout, stderr) => {
         const code = error === null ? 0 : Number(error.code ?? 1);
         resolve({ code, stdout, output: `${stdout}${stderr}` });
       });
@@ -231,9 +246,10 @@ export class Hosts {
       const [, deployment, where = "n1"] =
         /^# (?:(systemd|kubeadm)(?:, )?)?(?:on (.*))?\n/.exec(written!) ?? [];
       if (deployment !== undefined && deployment !== this.#options.deployment) continue;
-      const named = this.roles.filter(
+      const named: ServerHost[] = this.roles.filter(
         (_, at) => /^each/.test(where) || where.includes(`n${at + 1}`),
       );
+      if (where.includes(STANDBY)) named.push(STANDBY);
       const hosts = where === "the CA host" ? (["ca"] as const) : named;
       assert.ok(hosts.length > 0, `unknown host "${where}"`);
       const block = written!.replace(
@@ -258,7 +274,7 @@ export class Hosts {
 }
 
 /** Returns a host's address as the documents write it. */
-export function addressOf(host: MemberHost): string {
+export function addressOf(host: ServerHost): string {
   return `10.0.0.1${host.slice(1)}`;
 }
 
