@@ -41,6 +41,11 @@ const JOBS: readonly Job[] = [
     needs: { prometheus: "prometheus", promtool: "prometheus", strace: "strace" },
   },
   { name: "lifecycle", command: `${E2E} lifecycle`, needs: { curl: "curl", openssl: "openssl" } },
+  {
+    name: "sites",
+    command: `${E2E} sites`,
+    needs: { ...IPROUTE, openssl: "openssl", pg_ctlcluster: "postgresql" },
+  },
   { name: "kubernetes", command: `${E2E} kubernetes` },
   {
     name: "etcd-tests-proxied",
