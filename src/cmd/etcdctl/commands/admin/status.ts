@@ -58,7 +58,10 @@ async function requestReport(session: CtlSession, endpoint: string): Promise<Hea
   const withLogin = request({}).catch((error: unknown) => {
     // An `Exit` means that the login failed. Wrong credentials are reported.
     if (!(error instanceof Exit) || AUTH_CODES.includes(codeOf(error))) throw error;
-    return request({ username: "" });
+    // If the member then asks for a login, the credentials are not to blame.
+    return request({ username: "" }).catch((second: unknown) => {
+      throw AUTH_CODES.includes(codeOf(second)) ? error : second;
+    });
   });
   const report = await Promise.race([withLogin, session.deps.sleep(LOGIN_HEDGE_MS)]);
   return report ?? Promise.race([withLogin, request({ username: "" }).catch(() => withLogin)]);
