@@ -355,25 +355,18 @@ tests:
               summary: n1 would fail to start, or split the cluster, if it were restarted.
               runbook_url: docs/runbooks/unsafe-restart.md
 
-  - name: one application's host is lost, and later the other's
+  - name: an application stops reaching the cluster
     interval: 1m
     input_series:
-      - series: 'quorate_steady_client_idle_seconds{job="etcd", instance="n1", hosts="any"}'
-        values: 40+60x20
-      - series: 'quorate_steady_client_idle_seconds{job="etcd", instance="n1", hosts="lost"}'
-        values: 40+60x20
-      - series: 'quorate_steady_client_idle_seconds{job="etcd", instance="n2", hosts="any"}'
-        values: 5x9 65+60x10
-      - series: 'quorate_steady_client_idle_seconds{job="etcd", instance="n2", hosts="lost"}'
-        values: _x10 65+60x10
+      - { series: 'quorate_lost_applications{job="etcd", instance="n1"}', values: 0x4 1x10 }
     alert_rule_test:
-      - { alertname: EtcdClientsUnreachable, eval_time: 9m }
-      - alertname: EtcdClientsUnreachable
-        eval_time: 12m
+      - { alertname: EtcdApplicationLost, eval_time: 4m }
+      - alertname: EtcdApplicationLost
+        eval_time: 7m
         exp_alerts:
           - exp_labels: { job: etcd, severity: warning }
             exp_annotations:
-              summary: The applications' connections have timed out, and none has written or renewed a lease since.
+              summary: An application has stopped reaching the cluster. "etcdctl status" names it.
               runbook_url: docs/runbooks/locked-out-client.md
 
   - name: some reads time out

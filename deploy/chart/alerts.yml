@@ -75,14 +75,12 @@ groups:
         annotations:
           summary: A client that used to work is being rejected. "etcdctl status" names it.
           runbook_url: docs/runbooks/locked-out-client.md
-      - alert: EtcdClientsUnreachable
-        expr: |
-          min by (job) (quorate_steady_client_idle_seconds{hosts="lost"})
-            - min by (job) (quorate_steady_client_idle_seconds{hosts="any"}) < 30 # threshold: clientSilenceSeconds
+      - alert: EtcdApplicationLost
+        expr: max by (job) (quorate_lost_applications) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: The applications' connections have timed out, and none has written or renewed a lease since.
+          summary: An application has stopped reaching the cluster. "etcdctl status" names it.
           runbook_url: docs/runbooks/locked-out-client.md
       - alert: EtcdRestartUnsafe
         expr: quorate_restart_risks > 0

@@ -127,7 +127,7 @@ function serviceMethods(member: Member): [string, Method][] {
       leases: state.leases,
       leaseClock: member.leaseClock,
       leaseForwarding: member.leaseForwarding,
-      steadyClients: member.usage.steadyClients,
+      applications: member.usage.applications,
       nextLeaseId,
     }),
     ...lockMethods(lockBackend, locks),

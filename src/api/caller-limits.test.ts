@@ -49,7 +49,7 @@ class Harness {
       options: { maxRequestBytes: 1024 },
       rateLimiter: this.limiter,
       clients: new ClientTable(),
-      steadyClients: { onRequest: () => {} },
+      applications: { onWrite() {}, onRevoke() {} },
       availability: { hasLeader: true },
       auth: AUTH,
     } as never);

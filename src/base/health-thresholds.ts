@@ -15,12 +15,6 @@ interface HealthThresholds {
    * outlasts an election, and equals etcdctl's default timeout.
    */
   readonly maxStallSeconds: number;
-  /**
-   * The applications are unreachable if connections have timed out, and no application has written
-   * or renewed a lease more than this long after them. It is several times Patroni's and
-   * kube-apiserver's period of 10 seconds.
-   */
-  readonly clientSilenceSeconds: number;
   /** The usage ratio that triggers a warning, because a burst could exhaust the resource. */
   readonly usageWarningRatio: number;
   /**
@@ -97,7 +91,6 @@ interface HealthThresholds {
 
 export const THRESHOLDS: HealthThresholds = {
   maxStallSeconds: 5,
-  clientSilenceSeconds: 30,
   usageWarningRatio: 0.9,
   exhaustionWarningSeconds: 4 * DAY_SECONDS,
   exhaustionCriticalSeconds: DAY_SECONDS,

@@ -47,8 +47,8 @@ import type { ProcessStats } from "../server/health/resources.ts";
 import type { Member } from "../server/member/member.ts";
 import type { MemberStatus } from "../server/member/status.ts";
 import { GRPC_OVERHEAD_BYTES } from "../server/options.ts";
+import type { Applications } from "../server/usage/applications.ts";
 import { identify } from "../server/usage/client-identity.ts";
-import type { SteadyClients } from "../server/usage/steady-clients.ts";
 import type { ClientSelector, RestartRisk } from "../wire/generated/messages/quorate.ts";
 import {
   type HttpHandler,
@@ -140,7 +140,7 @@ export class ClientPorts {
   #statusTimer: Timer | undefined;
   #status: MemberStatus | undefined;
   #lockouts: Lockouts | undefined;
-  #steadyClients: SteadyClients | undefined;
+  #applications: Applications | undefined;
   readonly #supervisor: string;
 
   constructor(deps: ClientPortsDeps) {
@@ -236,7 +236,7 @@ export class ClientPorts {
     };
     this.#status = member.status;
     this.#lockouts = member.lockouts;
-    this.#steadyClients = member.usage.steadyClients;
+    this.#applications = member.usage.applications;
     member.status.isJoining = true;
     this.#statusTimer = clock.after(STATUS_DELAY_MS, () => {
       // A member that joins an existing cluster has no member list until the leader replicates it.
@@ -360,7 +360,7 @@ export class ClientPorts {
           identify: () => clientOf(remoteAddressOf(socket), commonNameOf(certificate)),
         });
       },
-      onTimeout: (address: string) => this.#steadyClients?.onConnectionTimeout(address),
+      onTimeout: (address: string) => this.#applications?.onConnectionTimeout(address),
       onRejected: (rejected: RejectedConnection) => {
         this.#audit?.connectionRejected(rejected);
         const { fingerprint: proof, remoteAddress, commonName, reason } = rejected;

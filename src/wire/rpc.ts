@@ -37,8 +37,8 @@ export class ClientInfo {
    */
   lastWriteRow: object | null = null;
   lastReadRow: object | null = null;
-  /** When server/usage/steady-clients.ts last noted this connection, or -1. */
-  steadySinceMs = -1;
+  /** Caches the entry of the latest write or lease renewal in server/usage/applications.ts. */
+  lastApplication: object | null = null;
   /**
    * The instance that represents the whole connection. Use it as the key for per-connection state.
    */

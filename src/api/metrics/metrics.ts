@@ -613,7 +613,7 @@ function linkMetrics({ links, members }: Member): Metric[] {
 }
 
 /** The measurements behind the symptoms (server/health/symptoms.ts). */
-function symptomMetrics({ health, lockouts, usage, metrics: { requests } }: Member): Metric[] {
+function symptomMetrics({ health, lockouts, metrics: { requests } }: Member): Metric[] {
   const byType = (field: "total" | "failed") => (): Sample[] => [
     { labels: { type: "read" }, value: requests.reads[field] },
     { labels: { type: "write" }, value: requests.writes[field] },
@@ -645,15 +645,9 @@ function symptomMetrics({ health, lockouts, usage, metrics: { requests } }: Memb
         "Number of clients that this member used to accept and now keeps rejecting, up to 10.",
         () => lockouts.list().length,
       ],
-      quorate_steady_client_idle_seconds: [
-        "Time since a long-lived connection last wrote or renewed a lease: from any host, and from a host whose connection then timed out.",
-        () => {
-          const { steadyClients } = usage;
-          const idleMs = { any: steadyClients.idleMs(), lost: steadyClients.lost()?.idleMs ?? -1 };
-          return Object.entries(idleMs)
-            .filter(([, ms]) => ms >= 0)
-            .map(([hosts, ms]) => ({ labels: { hosts }, value: ms / 1000 }));
-        },
+      quorate_lost_applications: [
+        "Number of applications that kept writing or renewing leases, and have stopped reaching the cluster in the last hour.",
+        () => health.applications().filter(({ lost }) => lost).length,
       ],
       quorate_restart_risks: [
         "Number of reasons why restarting this member would fail or split the cluster.",

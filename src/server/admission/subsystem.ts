@@ -6,8 +6,8 @@ import type { MemberCore } from "../core.ts";
 import { debtAllowanceBytes } from "../options.ts";
 import type { CachedTime } from "../replication/applier.ts";
 import type { ReplicationSubsystem } from "../replication/subsystem.ts";
+import type { Applications } from "../usage/applications.ts";
 import type { ClientTable } from "../usage/client-table.ts";
-import type { SteadyClients } from "../usage/steady-clients.ts";
 import type { WatchScheduler } from "../watch-scheduler.ts";
 import { Admission, type Availability, maxUncommittedBytes } from "./admission.ts";
 import { BulkWindow } from "./bulk-window.ts";
@@ -43,7 +43,7 @@ interface AdmissionSubsystemDeps {
   readonly status: Availability;
   readonly time: CachedTime;
   readonly clients: ClientTable;
-  readonly steadyClients: SteadyClients;
+  readonly applications: Applications;
   readonly watchScheduler: WatchScheduler;
   readonly processMemory: ProcessMemory | undefined;
   readonly compactionDebtBytes: () => number;
@@ -95,7 +95,7 @@ export function createAdmission(
     reads,
     proposals,
     clients: deps.clients,
-    steadyClients: deps.steadyClients,
+    applications: deps.applications,
     rateLimiter,
     prefixQuotas,
     spaceAlarm,

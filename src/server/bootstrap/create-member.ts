@@ -214,7 +214,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     status,
     time,
     clients: usage.clients,
-    steadyClients: usage.steadyClients,
+    applications: usage.applications,
     watchScheduler,
     processMemory: deps.memory,
     compactionDebtBytes: () => maintenance.compactor.measureDebt(),

@@ -7,11 +7,11 @@
 import { basename } from "node:path/posix";
 import type { PeerErrorKind } from "../../io/peer-error.ts";
 import type {
+  Application,
   ArchiveHealth,
   BackupHealth,
   Certificate,
   LockedOutClient,
-  LostClients,
   MemberHealth,
   MemberReport,
   RestartRisk,
@@ -112,7 +112,16 @@ const LOCKOUT: Rules<LockedOutClient> = {
   idleMs: "public",
 };
 
-const LOST_CLIENTS: Rules<LostClients> = { addresses: () => [], idleMs: "public" };
+const APPLICATION: Rules<Application> = {
+  user: adminsOnly(),
+  product: adminsOnly(),
+  address: adminsOnly(),
+  activeMs: "public",
+  idleMs: "public",
+  leaseMs: "public",
+  timedOut: "public",
+  lost: "public",
+};
 
 const RESTART_RISK: Rules<RestartRisk> = { kind: "public", error: ADMIN_ERROR };
 
@@ -161,8 +170,8 @@ const MEMBER_REPORT: Rules<MemberReport> = {
   stalls: "public",
   mostConnectedAddress: adminsOnly(),
   lockedOutClients: (list, audience) => list.map((item) => applyRules(LOCKOUT, item, audience)),
-  steadyClientIdleMs: "public",
-  lostClients: (lost, audience) => lost && applyRules(LOST_CLIENTS, lost, audience),
+  applications: (list, audience) =>
+    list.filter(({ lost }) => lost).map((item) => applyRules(APPLICATION, item, audience)),
   restartRisks: (list, audience) => list.map((item) => applyRules(RESTART_RISK, item, audience)),
 };
 

@@ -7,13 +7,13 @@
 //   a member is not serving               stall-monitor.ts, the status poll
 //   requests are failing                  wire/request-outcomes.ts
 //   a client is locked out                auth/lockouts.ts
-//   the applications are unreachable      usage/steady-clients.ts
+//   an application is lost                usage/applications.ts
 //   a member would not survive a restart  the daemon, from its TLS files and flags
 //
 // A rule here states only what was measured. root-causes.ts adds what is known about the cause.
 
 import { shortDurationText } from "../../base/duration-text.ts";
-import { countOf, listOf, numberText, percentOf } from "../../base/english.ts";
+import { countOf, numberText, percentOf } from "../../base/english.ts";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import { minOf } from "../../base/lists.ts";
 import { printable } from "../../base/printable.ts";
@@ -28,6 +28,8 @@ import { selectorText } from "../admission/throttle-keys.ts";
 import { type Cluster, groupBy, namesOf, serviceChecks } from "./observation.ts";
 import { isStall } from "./stall-monitor.ts";
 
+const LOOPBACK_URL = /\/\/(localhost|127\.[\d.]+|\[::1\]):/;
+
 export function findSymptoms(cluster: Cluster): Problem[] {
   const writes = writeSymptoms(cluster);
   return [
@@ -36,7 +38,7 @@ export function findSymptoms(cluster: Cluster): Problem[] {
     ...(writes.length > 0 ? [] : memberSymptoms(cluster)),
     ...requestSymptoms(cluster),
     ...lockoutSymptoms(cluster),
-    ...lostClientSymptoms(cluster),
+    ...applicationSymptoms(cluster),
     ...restartSymptoms(cluster),
   ];
 }
@@ -173,31 +175,35 @@ function lockoutSummary({ client, credential }: LockedOutClient): string {
   return printable(`${name} is locked out, because ${reason}`);
 }
 
-function lostClientSymptoms({ members, reporting }: Cluster): Problem[] {
-  // The clients may have moved to a member that has not reported.
-  if (reporting.length < members.length) return [];
-  const lost = reporting.flatMap(({ report }) => report.lostClients ?? []);
-  if (lost.length === 0) return [];
-  const idleMs = minOf(
-    reporting.map(({ report }) => report.steadyClientIdleMs).filter((ms) => ms >= 0),
+function applicationSymptoms({ reporting, reporterId }: Cluster): Problem[] {
+  // The reporter has just merged the other members' tables into its own.
+  const { applications = [] } = reporting.find(({ id }) => id === reporterId)?.report ?? {};
+  const onLoopback = reporting.filter(({ clientUrls }) =>
+    clientUrls.some((url) => LOOPBACK_URL.test(url)),
   );
-  const lostMs = minOf(lost.map((hosts) => hosts.idleMs));
-  const graceMs = 1000 * THRESHOLDS.clientSilenceSeconds;
-  if (idleMs < graceMs || lostMs - idleMs >= graceMs) return [];
-  const addresses = [...new Set(lost.flatMap((hosts) => hosts.addresses))].sort();
-  const origin = addresses.length > 0 ? ` from ${listOf(addresses)}` : "";
-  return [
-    newProblem("clients-unreachable", {
-      severity: "WARNING",
-      summary: "the applications have stopped reaching the cluster",
-      details: [
-        `Their connections${origin} timed out, and no application has written or renewed a lease for ${shortDurationText(idleMs)}.`,
-        "Either their hosts are down, or their packets to the client port are being dropped.",
-      ],
-      checks: ["etcdctl endpoint health    # on an application's host, with its endpoints"],
-      runbook: "locked-out-client",
-    }),
-  ];
+  return applications
+    .filter(({ lost }) => lost)
+    .map(({ user, product, address, idleMs, timedOut }) => {
+      const selector = selectorText({ user, certificateName: "", address: "", agent: product });
+      const name = selector === "" ? "an application" : `the application ${selector}`;
+      const origin = address === "" ? "" : `, from ${address}`;
+      const isRemote = address !== "" && !LOOPBACK_URL.test(`//${address}:`);
+      const details = [
+        `It last wrote or renewed a lease ${shortDurationText(idleMs)} ago${origin}. Since then, ${timedOut ? "its connection has timed out" : "its lease has run out"}.`,
+        ...(isRemote && onLoopback.length > 0
+          ? [
+              `Possible cause: a loopback address in --advertise-client-urls, on ${namesOf(onLoopback)}.`,
+            ]
+          : []),
+        "The members cannot see why its requests have stopped, so read its log. If it was stopped on purpose, this warning clears after an hour.",
+      ];
+      return newProblem("application-lost", {
+        severity: "WARNING",
+        summary: printable(`${name} has stopped reaching the cluster`),
+        details: details.map(printable),
+        runbook: "locked-out-client",
+      });
+    });
 }
 
 function restartSymptoms({ reporting }: Cluster): Problem[] {

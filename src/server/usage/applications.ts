@@ -1,80 +1,174 @@
-// Detects that the applications can no longer reach this member, for example because a firewall
-// drops the client port. Their requests never arrive, so no error rate shows it.
+// Detects an application that has stopped reaching the cluster, whatever the cause: a firewall, a
+// wrong URL, a rejected request or a crash. Its requests never arrive, so no error rate shows it.
 //
-// Silence alone is no evidence, because a job may have finished. But a client that stops closes its
-// connections, or at least its kernel acknowledges our TCP keepalive probes. So a host is lost if
-// it was steady, and a connection from it then timed out. A host is steady if it keeps writing or
-// renewing leases on one connection, which `etcdctl put`, health checks and scanners do not.
+// An application is all clients with the same user and the same product in their user agent, such
+// as "Patroni". One of its hosts failing is therefore routine, as long as another one continues.
+// Silence alone is no evidence either, because a job may have finished. An application is lost if
+// it had been writing or renewing leases for a minute, has done neither since, and
 //
-// One lost host is routine, and is what leases are for. symptoms.ts reports lost hosts only if no
-// member has had a steady client since.
+//   - the lease that it last renewed has run out without being revoked, or
+//   - a connection from the host of its last request has timed out instead of being closed.
+//
+// Clients move between members, so each member merges its peers' tables into its own, and the most
+// recent activity wins. The table thus survives a rolling restart, which is a likely cause.
 
-import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import type { Clock } from "../../io/io.ts";
-import type { LostClients } from "../../wire/generated/messages/quorate.ts";
+import type { Application } from "../../wire/generated/messages/quorate.ts";
 import type { ClientInfo } from "../../wire/rpc.ts";
-import { hostOf } from "./client-identity.ts";
+import { hostOf, truncateName } from "./client-identity.ts";
 
-/** The least recently active host is forgotten first. */
-const MAX_HOSTS = 256;
-const MAX_REPORTED_HOSTS = 3;
-/** A connection is steady if it makes two requests at least this far apart. */
-const STEADY_AFTER_MS = 5000;
+/** Every status report carries the table. Newcomers are evicted before established applications. */
+export const MAX_APPLICATIONS = 32;
+/** An application is established once it has been active for this long, without a longer pause. */
+const ESTABLISHED_AFTER_MS = 60_000;
+/** Patroni and kube-apiserver are active every 10 s, and a peer's report can be 10 s old. */
+const MIN_SILENCE_MS = 30_000;
 /** TCP keepalive gives up after 40 s. A host that was silent for much longer had stopped anyway. */
 const MAX_SILENCE_BEFORE_TIMEOUT_MS = 120_000;
-/** After this long, the cluster is probably not in use anymore. */
-const FORGET_AFTER_MS = 24 * 3_600_000;
+/** The application may have been stopped on purpose, so the warning has to end. */
+const FORGET_AFTER_MS = 3_600_000;
+/** A report's time in transit makes its activity look more recent than it was. */
+const TRANSIT_TOLERANCE_MS = 5000;
 
-const GRACE_MS = 1000 * THRESHOLDS.clientSilenceSeconds;
+class Activity {
+  readonly user: string;
+  readonly product: string;
+  /** The address of the last request, with its port. */
+  address = "";
+  firstMs: number;
+  lastMs: number;
+  /** When the lease of the last renewal runs out, or -Infinity. */
+  leaseEndMs: number = Number.NEGATIVE_INFINITY;
+  hasTimedOut = false;
+  isEvicted = false;
 
-export class SteadyClients {
+  constructor(user: string, product: string, atMs: number) {
+    this.user = user;
+    this.product = product;
+    this.firstMs = this.lastMs = atMs;
+  }
+
+  get isEstablished(): boolean {
+    return this.lastMs - this.firstMs >= ESTABLISHED_AFTER_MS;
+  }
+
+  isLost(nowMs: number): boolean {
+    if (!this.isEstablished || nowMs - this.lastMs < MIN_SILENCE_MS) return false;
+    return this.hasTimedOut || (this.lastMs < this.leaseEndMs && this.leaseEndMs <= nowMs);
+  }
+}
+
+export class Applications {
   readonly #clock: Pick<Clock, "monotonicMs">;
-  /** By address, least recently active first. */
-  readonly #hosts = new Map<string, { readonly activeMs: number; isLost: boolean }>();
-  #activeMs: number | undefined;
+  readonly #table = new Map<string, Activity>();
 
   constructor(clock: Pick<Clock, "monotonicMs">) {
     this.#clock = clock;
   }
 
-  /** Records a write or a lease renewal. Allocates at most once per connection in 5 seconds. */
-  onRequest({ connection }: ClientInfo): void {
-    const nowMs = this.#clock.monotonicMs();
-    if (connection.steadySinceMs < 0) connection.steadySinceMs = nowMs;
-    if (nowMs - connection.steadySinceMs < STEADY_AFTER_MS) return;
-    connection.steadySinceMs = nowMs;
-    this.#activeMs = nowMs;
-    const address = hostOf(connection.remoteAddress);
-    this.#hosts.delete(address);
-    this.#hosts.set(address, { activeMs: nowMs, isLost: false });
-    if (this.#hosts.size > MAX_HOSTS) this.#hosts.delete(this.#hosts.keys().next().value!);
+  /** Allocates only for the first request of a connection or a user. */
+  onWrite(clientInfo: ClientInfo, user: string): void {
+    this.#recordRequest(clientInfo, user);
+  }
+
+  onRenewal(clientInfo: ClientInfo, user: string, ttlSeconds: number): void {
+    const activity = this.#recordRequest(clientInfo, user);
+    activity.leaseEndMs = activity.lastMs + 1000 * ttlSeconds;
+  }
+
+  onRevoke(clientInfo: ClientInfo, user: string): void {
+    this.#recordRequest(clientInfo, user).leaseEndMs = Number.NEGATIVE_INFINITY;
   }
 
   /** Called when the kernel gives up on a connection. `remoteAddress` includes the port. */
   onConnectionTimeout(remoteAddress: string): void {
-    const host = this.#hosts.get(hostOf(remoteAddress));
-    if (host === undefined) return;
-    host.isLost ||= this.#clock.monotonicMs() - host.activeMs <= MAX_SILENCE_BEFORE_TIMEOUT_MS;
+    const sinceMs = this.#clock.monotonicMs() - MAX_SILENCE_BEFORE_TIMEOUT_MS;
+    for (const activity of this.#table.values()) {
+      const isSameHost = hostOf(activity.address) === hostOf(remoteAddress);
+      activity.hasTimedOut ||= isSameHost && activity.lastMs >= sinceMs;
+    }
   }
 
-  /** Returns the time since the last request of a steady client, or -1 if there has been none. */
-  idleMs(): number {
-    if (this.#activeMs === undefined) return -1;
-    return Math.round(this.#clock.monotonicMs() - this.#activeMs);
+  /** Merges a peer's `report`, which was received at `atMs`. */
+  merge(applications: readonly Application[], atMs: number): void {
+    for (const peers of applications.slice(0, MAX_APPLICATIONS)) {
+      const lastMs = atMs - peers.idleMs;
+      if (this.#clock.monotonicMs() - lastMs > FORGET_AFTER_MS) continue;
+      const own = this.#find(peers.user, peers.product, lastMs);
+      const leadMs = lastMs - own.lastMs;
+      const isNew = own.address === "";
+      if (isNew || leadMs > TRANSIT_TOLERANCE_MS) {
+        own.address = `${peers.address}:0`;
+        own.firstMs = lastMs - peers.activeMs;
+        own.lastMs = lastMs;
+        own.leaseEndMs = peers.leaseMs > 0 ? lastMs + peers.leaseMs : Number.NEGATIVE_INFINITY;
+        own.hasTimedOut = peers.timedOut;
+        continue;
+      }
+      if (leadMs >= -TRANSIT_TOLERANCE_MS) own.hasTimedOut ||= peers.timedOut;
+      // The application may have come here from the peer, or returned after an outage.
+      const isContinued = own.firstMs - lastMs < ESTABLISHED_AFTER_MS || peers.lost;
+      if (isContinued) own.firstMs = Math.min(own.firstMs, lastMs - peers.activeMs);
+    }
   }
 
-  /** Returns the hosts that were lost at about the time of the last steady request, if any. */
-  lost(): LostClients | undefined {
+  report(): Application[] {
     const nowMs = this.#clock.monotonicMs();
-    const lastMs = this.#activeMs ?? Number.NEGATIVE_INFINITY;
-    if (nowMs - lastMs > FORGET_AFTER_MS) return undefined;
-    const lost = [...this.#hosts]
-      .filter(([, { activeMs, isLost }]) => isLost && lastMs - activeMs < GRACE_MS)
-      .reverse();
-    if (lost.length === 0) return undefined;
-    return {
-      addresses: lost.slice(0, MAX_REPORTED_HOSTS).map(([address]) => address),
-      idleMs: Math.round(nowMs - lost[0]![1].activeMs),
-    };
+    for (const [key, { lastMs }] of this.#table) {
+      if (nowMs - lastMs > FORGET_AFTER_MS) this.#evict(key);
+    }
+    return [...this.#table.values()].map((activity) => ({
+      user: activity.user,
+      product: activity.product,
+      address: hostOf(activity.address),
+      activeMs: Math.round(activity.lastMs - activity.firstMs),
+      idleMs: Math.round(nowMs - activity.lastMs),
+      leaseMs: Math.round(Math.max(0, activity.leaseEndMs - activity.lastMs)),
+      timedOut: activity.hasTimedOut,
+      lost: activity.isLost(nowMs),
+    }));
   }
+
+  #recordRequest(clientInfo: ClientInfo, user: string): Activity {
+    const nowMs = this.#clock.monotonicMs();
+    let activity = clientInfo.lastApplication as Activity | null;
+    if (activity === null || activity.isEvicted || activity.user !== user) {
+      activity = this.#find(user, productOf(clientInfo.agent), nowMs);
+      clientInfo.lastApplication = activity;
+    }
+    const hasPaused = nowMs - activity.lastMs > ESTABLISHED_AFTER_MS && nowMs > activity.leaseEndMs;
+    if (hasPaused && !activity.isLost(nowMs)) activity.firstMs = nowMs;
+    activity.address = clientInfo.remoteAddress;
+    activity.lastMs = nowMs;
+    activity.hasTimedOut = false;
+    return activity;
+  }
+
+  /** Adds the application if it is missing. */
+  #find(user: string, product: string, atMs: number): Activity {
+    const key = `${user}\n${product}`;
+    let activity = this.#table.get(key);
+    if (activity !== undefined) return activity;
+    if (this.#table.size >= MAX_APPLICATIONS) this.#evictLeastValuable();
+    activity = new Activity(user, product, atMs);
+    this.#table.set(key, activity);
+    return activity;
+  }
+
+  #evictLeastValuable(): void {
+    const [[key]] = [...this.#table].sort(
+      ([, a], [, b]) => Number(a.isEstablished) - Number(b.isEstablished) || a.lastMs - b.lastMs,
+    ) as [[string, Activity]];
+    this.#evict(key);
+  }
+
+  #evict(key: string): void {
+    this.#table.get(key)!.isEvicted = true;
+    this.#table.delete(key);
+  }
+}
+
+/** Leaves out the version, so that an upgrade does not look like the loss of an application. */
+function productOf(agent: string): string {
+  return truncateName(agent).split(/[/ ]/, 1)[0]!;
 }

@@ -13,9 +13,9 @@ import type { Backend } from "../../storage/backend.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
 import type { MemberOptions } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
+import { Applications } from "./applications.ts";
 import { ClientActivity } from "./client-activity.ts";
 import { ClientTable } from "./client-table.ts";
-import { SteadyClients } from "./steady-clients.ts";
 import { type SizeSample, TimeSeries } from "./time-series.ts";
 import { TopKeysScan } from "./usage.ts";
 
@@ -68,7 +68,7 @@ export class UsageMonitor {
   readonly clients: ClientTable = new ClientTable();
   readonly timeSeries: TimeSeries = new TimeSeries();
   readonly activity: ClientActivity;
-  readonly steadyClients: SteadyClients;
+  readonly applications: Applications;
   readonly #deps: UsageMonitorDeps;
   readonly #startedMs: number;
   readonly #previousCreates = new Float64Array(MAX_PREFIX_NODES);
@@ -86,7 +86,7 @@ export class UsageMonitor {
       deps.clock,
       deps.options.warningUnaryRequestMs,
     );
-    this.steadyClients = new SteadyClients(deps.clock);
+    this.applications = new Applications(deps.clock);
     this.#startedMs = deps.clock.monotonicMs();
   }
 

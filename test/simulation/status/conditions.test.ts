@@ -362,23 +362,19 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
       }
     },
   },
-  "clients-unreachable": {
-    description: "Two applications wrote every 10 s, until their packets stopped arriving.",
+  "application-lost": {
+    description: "Patroni renewed its lease through m2, and stopped during a rolling restart.",
     status: "DEGRADED",
     inject: (cluster) => {
-      loseOneOfTwoApplications(cluster);
-      cluster.world.runFor(40_000);
-      cluster.member(2).usage.steadyClients.onConnectionTimeout("10.0.0.22:40001");
-      // An operator's test write does not show that the applications are back.
-      cluster.member(3).usage.steadyClients.onRequest(new ClientInfo("10.0.0.13:40000"));
-    },
-  },
-  "one-client-unreachable": {
-    description: "The host of one application went down. The other one later stopped cleanly.",
-    status: "HEALTHY",
-    inject: (cluster) => {
-      loseOneOfTwoApplications(cluster);
-      cluster.world.runFor(2 * MINUTE_MS);
+      const clientInfo = new ClientInfo("10.0.0.21:40000", "", "Patroni/4.0.4 Python/3.11");
+      for (let round = 0; round < 8; round++) {
+        cluster.member(2).usage.applications.onRenewal(clientInfo, "patroni", 30);
+        cluster.world.runFor(10_000);
+      }
+      for (const id of [3, 2, 1]) {
+        cluster.restart(id, { clientUrls: ["https://127.0.0.1:2379"] });
+        cluster.world.runFor(15_000);
+      }
     },
   },
   "writes-stalled": {
@@ -735,18 +731,6 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
       }),
   },
 };
-
-/** Runs an application on m1 and one on m2. The first is lost, and the second continues. */
-function loseOneOfTwoApplications(cluster: TestCluster): void {
-  const connections = [new ClientInfo("10.0.0.21:40000"), new ClientInfo("10.0.0.22:40000")];
-  const steadyClients = (index: number) => cluster.member(index + 1).usage.steadyClients;
-  for (let round = 0; round < 8; round++) {
-    cluster.world.runFor(10_000);
-    if (round < 2) steadyClients(0).onRequest(connections[0]!);
-    if (round === 5) steadyClients(0).onConnectionTimeout("10.0.0.21:40000");
-    steadyClients(1).onRequest(connections[1]!);
-  }
-}
 
 for (const [name, condition] of Object.entries(CONDITIONS)) {
   test(`${name}: ${condition.description}`, async () => {

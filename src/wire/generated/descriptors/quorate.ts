@@ -3,6 +3,7 @@
 export {
   ActivityRequest_DESCRIPTOR,
   ActivityResponse_DESCRIPTOR,
+  Application_DESCRIPTOR,
   ArchiveHealth_DESCRIPTOR,
   BackupHealth_DESCRIPTOR,
   BackupRequest_DESCRIPTOR,
@@ -27,7 +28,6 @@ export {
   HealthReport_DESCRIPTOR,
   KeyUsage_DESCRIPTOR,
   LockedOutClient_DESCRIPTOR,
-  LostClients_DESCRIPTOR,
   MaintenanceAction_DESCRIPTOR,
   MaintenanceLogRequest_DESCRIPTOR,
   MaintenanceLogResponse_DESCRIPTOR,
