@@ -6,6 +6,7 @@ import { restartAsEtcd } from "../../../test/simulation/roles.ts";
 import { TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { scaled, variants } from "../../../test/support/scale.ts";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
+import { PeerError } from "../../io/peer-error.ts";
 import { MessageType } from "../../wire/generated/messages/raft.ts";
 import type { MemberOptions } from "../options.ts";
 
@@ -171,6 +172,51 @@ test("leadership stops returning to a flapping link", () => {
     sites.wait(45);
   }
   assert.equal(sites.transfers.length, 3);
+});
+
+test("a member whose links fail in turn does not keep leases from expiring", () => {
+  const sites = new Sites();
+  const { cluster } = sites;
+  cluster.grant(cluster.member(1), 7n, /* ttl */ 20);
+  cluster.put(cluster.member(1), "lock", "held", () => {}, 7n);
+  for (let round = 0; round < 12; round++) {
+    sites.cutLink(round % 2 === 0 ? 1 : 3, 2);
+    sites.wait(8);
+    sites.heal();
+    sites.wait(6);
+  }
+  assert.equal(cluster.read(cluster.member(1), "lock"), undefined);
+});
+
+test("a flapping link and an arbiter's slow disk do not move leadership back and forth", () => {
+  const sites = new Sites({}, {}, ARBITER);
+  const { cluster } = sites;
+  cluster.diskOf(3).syncMs = [150, 150];
+  const waitWithWrites = (seconds: number): void => {
+    for (let second = 0; second < seconds; second++) {
+      cluster.put(cluster.member(3), "key", "value");
+      sites.wait(1);
+    }
+  };
+  const rounds = 12;
+  for (let round = 0; round < rounds; round++) {
+    sites.cutLink(1, 2);
+    waitWithWrites(10);
+    assert.equal(sites.leader, 3);
+    sites.heal();
+    waitWithWrites(12);
+  }
+  assert.ok(sites.transfers.length < 2 * rounds - 2, sites.transfers.join("\n"));
+});
+
+test("leadership does not move to a member that a TLS error separates from another", () => {
+  const sites = new Sites({}, PREFERRED, {});
+  const error = new PeerError("tls", "certificate signed by unknown authority");
+  sites.cluster.failProbes(2, 3, error);
+  sites.cluster.failProbes(3, 2, error);
+  sites.cutLink(2, 3);
+  sites.wait(70);
+  assert.deepEqual([sites.leader, sites.transfers], [1, []]);
 });
 
 test("leadership stops returning to a host that keeps crashing", () => {

@@ -9,7 +9,7 @@
 //   priority and       the voter's links have worked for 30 s, and no operator has chosen this
 //   election-timeout   leader
 //
-// The waits for reachability and priority double each time that the voter loses leadership, so
+// Except for a stalled disk, a voter waits twice as long each time that it loses leadership, so
 // that leadership stops returning to a flapping host or link. A voter that has given up leadership
 // because of its disk gets it back only to end an outage. If leading is what makes a disk slow,
 // leadership therefore visits each member once and then stays.
@@ -32,6 +32,8 @@ export type Reason = Exclude<Criterion, "data">;
 
 /** Outlasts the startup of a host's other services, and most crash loops. */
 const STABLE_MS = 30_000;
+/** How long a voter that has lost leadership is first passed over as the cure for a fault. */
+const FAULT_BACKOFF_MS = 5000;
 
 /** A loss of leadership, as this member has observed it. */
 interface LeadershipLoss {
@@ -105,19 +107,23 @@ function curesSlowDisk(voter: RankedVoter, situation: Situation): boolean {
 function isJustified(reason: Reason, voter: RankedVoter, situation: Situation): boolean {
   if (reason === "stalled-disk") return true;
   const { report } = voter;
-  const { electionMs, maxWaitMs, isHeld } = situation;
+  const { leader, electionMs, maxWaitMs, isHeld } = situation;
   // The followers would time out between two of its heartbeats.
   if (2 * (numericSetting(report, "heartbeat-interval") ?? 0) > electionMs) return false;
   const losses = situation.losses.filter(({ memberId }) => memberId === voter.id);
+  const hasBackedOff = (counted: readonly LeadershipLoss[]): boolean =>
+    haveNoneWithin(counted, backoffMs(FAULT_BACKOFF_MS, counted.length, maxWaitMs));
   if (reason === "reachability") {
-    // An arbiter that has handed leadership back must be available again without delay.
-    const failures = losses.filter(({ wasTransfer }) => !wasTransfer);
-    const waitMs = backoffMs(SILENCE_LIMIT_MS, failures.length, maxWaitMs);
+    // An arbiter that has handed leadership back must be available again without delay. That
+    // cannot cause flapping, because the way back has its own backoff.
+    const { unreachedCount } = leader;
+    const isStandIn = advantageOf(leader, { ...voter, unreachedCount }) !== undefined;
+    const counted = losses.filter(({ wasTransfer }) => !wasTransfer || !isStandIn);
     const isStable = hasStableLinks(voter, situation, SILENCE_LIMIT_MS);
-    return report !== undefined && isStable && haveNoneWithin(failures, waitMs);
+    return report !== undefined && isStable && hasBackedOff(counted);
   }
   if (report?.gaveUpLeadership) return false;
-  if (reason === "slow-disk") return true;
+  if (reason === "slow-disk") return hasBackedOff(losses);
   const waitMs = backoffMs(STABLE_MS, losses.length, maxWaitMs);
   return !isHeld && hasStableLinks(voter, situation, waitMs) && haveNoneWithin(losses, waitMs);
 }
@@ -132,8 +138,10 @@ function hasStableLinks(voter: RankedVoter, situation: Situation, periodMs: numb
   if ((readyMs.get(voter.id) ?? 0) < periodMs) return false;
   return ranked.every((peer) => {
     const link = linkOf(voter, peer);
+    // Two Quorate members measure their link, unless an error such as a TLS failure prevents it.
+    if (link === undefined) return peer === voter || !voter.report || !peer.report;
     // The ranking has already counted a link that is down.
-    if (link === undefined || isSilent(link)) return true;
+    if (isSilent(link)) return true;
     const leadersLink = linkOf(leader, peer);
     if (leadersLink === undefined || isSilent(leadersLink)) return workingMs(link) >= periodMs;
     // The restart of a third member interrupts the leader's link too, and is not the voter's fault.
