@@ -31,7 +31,7 @@ function stoppingLeader() {
   const tasks = new TaskScope();
   const leadership = new Leadership({
     tasks,
-    peerStatus: cluster.peerStatus,
+    peerStatus: { ...cluster.peerStatus, checkCopy: cluster.peerStatus.checkCopies },
     clock: cluster.clock,
     log: silentLogger,
     network: { activeSinceMs: (id) => cluster.activeSinceMs.get(id), request() {} },

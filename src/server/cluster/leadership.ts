@@ -41,7 +41,7 @@ interface LeadershipDeps {
     MemberOptions,
     "electionMs" | "tickMs" | "initialElectionTickAdvance" | "name"
   >;
-  readonly peerStatus: Pick<PeerStatus, "checkCopies">;
+  readonly peerStatus: Pick<PeerStatus, "checkCopies" | "checkCopy">;
   readonly placement: SuccessorPolicy;
   /** Notifies the Ready loop that Raft has work. */
   readonly wake: () => void;
@@ -85,7 +85,7 @@ export class Leadership {
     const { log, raft, members, memberId, peerStatus } = this.#deps;
     const target = members.find(to);
     if (target === undefined || target.isLearner) throw new RpcFailure(Errors.BadLeaderTransferee);
-    const [copyOf] = yield* all([peerStatus.checkCopies(), this.#announceChoice(target)]);
+    const [copyOf] = yield* all([peerStatus.checkCopy(to), this.#announceChoice(target)]);
     // Like etcd, try a member that does not respond. The transfer then times out.
     if (copyOf(to) !== "unknown" && !canStandIn(copyOf(to), copyOf(memberId))) {
       log.warn("rejecting leadership transfer; the transferee has no usable copy of the data", {

@@ -109,12 +109,19 @@ export class PeerStatus {
    * Asks the connected voters for the state of their copies. The result includes this member. A
    * learner is asked only if it is `learnerId`, so that a slow standby delays nothing.
    */
-  *checkCopies(learnerId?: bigint): Task<CopyStates> {
+  checkCopies(learnerId?: bigint): Task<CopyStates> {
+    const peers = this.#peers().filter(({ id, isLearner }) => !isLearner || id === learnerId);
+    return this.#checkCopies(peers);
+  }
+
+  /** Like `checkCopies`, but asks only one peer, so that no other one can delay the result. */
+  checkCopy(peerId: bigint): Task<CopyStates> {
+    return this.#checkCopies(this.#peers().filter(({ id }) => id === peerId));
+  }
+
+  *#checkCopies(peers: readonly MemberRecord[]): Task<CopyStates> {
     const { network, memberId, localReport } = this.#deps;
-    const connected = this.#peers().filter(
-      ({ id, isLearner }) =>
-        (!isLearner || id === learnerId) && network.activeSinceMs(id) !== undefined,
-    );
+    const connected = peers.filter(({ id }) => network.activeSinceMs(id) !== undefined);
     const responses = yield* this.#poll(connected);
     const local = localReport();
     return (id) => {
@@ -132,9 +139,8 @@ export class PeerStatus {
    */
   lastCopies(): CopyStates {
     const { network, memberId, localReport } = this.#deps;
-    const local = localReport();
     return (id) => {
-      if (id === memberId) return copyStateOf(local);
+      if (id === memberId) return copyStateOf(localReport());
       if (network.activeSinceMs(id) === undefined) return "unknown";
       const report = this.#lastContacts.get(id)?.report;
       return report === undefined ? "usable" : copyStateOf(report);

@@ -242,6 +242,14 @@ test("move-leader outlasts a restart of the preferred member, but not the hold",
   assert.equal(sites.leader, 1);
 });
 
+test("move-leader does not wait for a third member", () => {
+  const { cluster } = new Sites();
+  cluster.world.machine(3n).pause(5000);
+  cluster.member(1).leadership.move(cluster.member(2).id, () => {});
+  cluster.world.runFor(200);
+  assert.equal(cluster.numberOf(cluster.leader!), 2);
+});
+
 test("the hold of move-leader yields to a fault, and ends with the next change of leader", () => {
   const sites = new Sites(PREFERRED, {}, ARBITER);
   sites.cluster.elect(2);
