@@ -166,11 +166,12 @@ export class Raft {
 
   /**
    * Makes this instance permanently ineligible for leadership. A leader stops accepting proposals
-   * and transfers leadership to the most up-to-date voter, or steps down after an election timeout
-   * if that fails. The member continues to store entries and to vote.
+   * and transfers leadership to `successor`, another voter. It steps down after an election
+   * timeout if that fails, or immediately if there is no successor. The member continues to store
+   * entries and to vote.
    */
-  resign(): void {
-    resign(this.#core);
+  resign(successor?: bigint): void {
+    resign(this.#core, successor);
   }
 
   /** Reports that the transport could not deliver a message to `id`. */

@@ -123,7 +123,7 @@ function stepLeader(core: Core, message: Message): void {
     return;
   }
   if (type === MessageType.MsgTransferLeader) {
-    // A leader that has resigned keeps the successor that `resign` chose.
+    // A leader that has resigned keeps the successor that it gave to `resign`.
     if (!core.mustNotLead) transferLeadership(core, message.from);
     return;
   }
@@ -589,14 +589,10 @@ export function transferLeadership(core: Core, transferee: bigint): void {
 }
 
 /** Makes this member permanently ineligible for leadership. See `Raft.resign`. */
-export function resign(core: Core): void {
+export function resign(core: Core, successor: bigint | undefined): void {
   core.mustNotLead = true;
   if (core.role === "follower") return;
-  const others = core.tracker.voters().filter(({ id }) => id !== core.id);
-  const successor = others.sort(
-    (a, b) => b.match - a.match || a.inactiveTicks - b.inactiveTicks,
-  )[0];
-  if (core.role === "leader" && successor !== undefined) transferLeadership(core, successor.id);
+  if (core.role === "leader" && successor !== undefined) transferLeadership(core, successor);
   else becomeFollower(core, core.term, 0n);
 }
 

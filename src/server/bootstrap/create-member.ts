@@ -173,6 +173,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     isRepairing,
     restoredChecksum: booted.restoredChecksum,
     advice: () => recoveryAdvice(disk, options, members.all()),
+    successor: () => placement.immediateSuccessor(),
     stopServices: () => lifecycle.stopServices(),
   });
   const { quarantine, consistency, repair } = integrity;

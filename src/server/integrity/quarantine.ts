@@ -37,6 +37,8 @@ interface QuarantineDeps {
   readonly log: Logger;
   /** After `resign`, the member steps down if it leads, and never becomes the leader again. */
   readonly raft: Pick<Raft, "isLeader" | "resign">;
+  /** Returns the voter that should succeed this leader, if there is one. */
+  readonly successor: () => bigint | undefined;
   readonly backend: Pick<Backend, "freeze">;
   readonly dataDir: DataDir;
   readonly tickMs: number;
@@ -92,7 +94,7 @@ export class Quarantine {
     this.phase = "stopping";
     backend.freeze();
     const wasLeader = raft.isLeader;
-    raft.resign();
+    raft.resign(wasLeader ? this.#deps.successor() : undefined);
     wake();
     try {
       quarantineDataDir(dataDir, log, error);

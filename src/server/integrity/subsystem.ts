@@ -44,6 +44,7 @@ interface IntegritySubsystemDeps {
   readonly restoredChecksum: ChecksumSample | undefined;
   /** Returns what an operator should do if the repair is impossible. */
   readonly advice: () => string;
+  readonly successor: () => bigint | undefined;
   readonly stopServices: () => void;
 }
 
@@ -52,8 +53,14 @@ export function createIntegrity(
   deps: IntegritySubsystemDeps,
 ): IntegritySubsystem {
   const { options, random, dataDir, raft } = core;
-  const { snapshots, isRepairing, stopServices, advice } = deps;
-  const quarantine = new Quarantine({ ...core, tickMs: options.tickMs, isRepairing, stopServices });
+  const { snapshots, isRepairing, successor, stopServices, advice } = deps;
+  const quarantine = new Quarantine({
+    ...core,
+    tickMs: options.tickMs,
+    isRepairing,
+    successor,
+    stopServices,
+  });
   const provenance = new Provenance({ ...core, records: dataDir.records });
   const hashAt = (revision: number) => hashKv(core, revision);
   const corruption = new CorruptionCheck({

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { flipBitIn } from "../../../test/simulation/corruption.ts";
 import { restartAsEtcd } from "../../../test/simulation/roles.ts";
 import { TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { scaled, variants } from "../../../test/support/scale.ts";
@@ -74,6 +75,19 @@ for (const [name, options] of Object.entries({ priority: ARBITER, timeout: LONG_
     }
   });
 }
+
+test("an arbiter does not succeed a leader that is quarantined", () => {
+  for (const arbiter of [2, 3]) {
+    const sites = arbiter === 2 ? new Sites({}, ARBITER, {}) : new Sites({}, {}, ARBITER);
+    const { cluster } = sites;
+    cluster.put(cluster.member(1), "key", "<value>");
+    sites.wait(1);
+    flipBitIn(cluster.diskOf(1), "<value>");
+    cluster.member(1).scrubber.start();
+    assert.ok(cluster.until(() => sites.leader !== 1));
+    assert.equal(sites.leader, 5 - arbiter);
+  }
+});
 
 for (const direction of variants(["both", "out", "in"], 1)) {
   test(`leadership moves around a failed link (${direction}), and back when it is stable`, () => {

@@ -129,6 +129,21 @@ export class LeaderPlacement {
   }
 
   /**
+   * Returns the best successor of a leader that has no time to poll. Among equals, it is the most
+   * up-to-date one. This does not read the member's own state, which may be corrupted.
+   */
+  immediateSuccessor(): bigint | undefined {
+    const { raft, memberId, options, peerStatus } = this.#deps;
+    const { confState, progress } = raft.status();
+    const matchOf = (id: bigint): number => progress.get(id)?.match ?? 0;
+    const ids = confState.voters
+      .filter((id) => id !== memberId && this.#silentMs(id) < options.electionMs)
+      .sort((a, b) => matchOf(b) - matchOf(a) || this.#silentMs(a) - this.#silentMs(b));
+    const voters = this.#describe(ids, peerStatus.lastCopies(), /* leadersCopy */ "usable");
+    return rankVoters(voters)[0]?.id;
+  }
+
+  /**
    * Returns how many voters should campaign before this one, now that the leader is gone. There is
    * no time to poll. If old reports make two voters disagree, they risk only a split vote.
    */

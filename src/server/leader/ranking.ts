@@ -1,5 +1,5 @@
 // Decides which voter should lead. This one ranking orders the targets of automatic transfers, the
-// successors of a leader that shuts down, and the campaigns after a leader has exited.
+// successors of a leader that shuts down or resigns, and the campaigns after a leader has exited.
 //
 // The criteria, most important first:
 //
