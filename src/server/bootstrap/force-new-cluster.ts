@@ -99,8 +99,10 @@ export async function forceNewCluster(deps: ForceDeps): Promise<number> {
       checkWalEnd(lastIndex, backend.appliedIndex, dataDir);
       const { nodeID, clusterID } = decodeMetadata(contents.metadata);
       const stored = contents.hardState ?? { term: 0, vote: 0n, commit: 0 };
-      // A member that has never heard from a leader is in term 0, which no entry may have.
-      const hardState = { ...stored, term: Math.max(1, stored.term) };
+      // A member that has never heard from a leader is in term 0, which no entry may have. A crash
+      // can also keep the first entries of a term, and lose the hard state that follows them.
+      const term = Math.max(1, stored.term, contents.entries.at(-1)?.term ?? 0);
+      const hardState = { ...stored, term };
       const commit = Math.max(hardState.commit, backend.appliedIndex, snapshot.index);
       const entries = withoutOwnRemoval(contents.entries, nodeID, commit, log);
       const lastKeptIndex = Math.max(commit, entries.at(-1)?.index ?? 0);

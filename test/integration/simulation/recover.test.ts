@@ -1,10 +1,15 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { silentLogger } from "../../../src/base/log.ts";
 import { PeerError } from "../../../src/io/peer-error.ts";
+import { finish } from "../../../src/io/task.ts";
 import { findObstacle, probeMembers } from "../../../src/server/bootstrap/quorum-probe.ts";
 import type { Member } from "../../../src/server/member/member.ts";
+import { NO_SNAPSHOT } from "../../../src/storage/wal/read-log.ts";
+import { Wal } from "../../../src/storage/wal/wal.ts";
+import { EntryType } from "../../../src/wire/generated/messages/raft.ts";
 import { decodeWatchResponse } from "../../../src/wire/generated/messages/rpc-watch.ts";
-import { addStandby, runRecover } from "../../simulation/restoring.ts";
+import { addStandby, runForceNewCluster, runRecover } from "../../simulation/restoring.ts";
 import { urlOf } from "../../simulation/sim-network.ts";
 import { TestCluster } from "../../simulation/test-cluster.ts";
 import { runTask } from "../../support/run-task.ts";
@@ -126,6 +131,26 @@ test("with --auto-join, the old cluster cannot evict the recovered member", asyn
   assert.equal(survivor.status.raftStatus().lead, 0n);
   assert.equal(cluster.node(1).member, survivor);
 });
+
+for (const tool of [runRecover, runForceNewCluster]) {
+  test(`${tool.name} accepts a WAL that has an entry of a term, but not its hard state`, async () => {
+    const cluster = TestCluster.started({ size: 3 });
+    for (const at of [1, 2, 3]) cluster.kill(at);
+    const machine = cluster.world.machine(2n);
+    const { disk, clock } = machine.start();
+    const walOptions = { disk, clock, log: silentLogger, directory: "/data/member/wal" };
+    const { wal, contents } = Wal.open(walOptions, NO_SNAPSHOT);
+    const position = { term: contents.hardState!.term + 1, index: contents.lastIndex + 1 };
+    const entry = { ...position, type: EntryType.EntryNormal, data: new Uint8Array(0) };
+    // The hard state follows the entries, so this is what a power failure can leave.
+    const append = finish((done) => wal.append([entry], undefined, /* mustSync */ true, done));
+    runTask(append, cluster.world);
+    wal.close();
+    machine.kill();
+    await tool(cluster, 2);
+    write(cluster, startAlone(cluster, 2), "k", "v");
+  });
+}
 
 test("a running member, an empty directory and a learner without data are rejected", async () => {
   const cluster = TestCluster.started({ size: 1 });
