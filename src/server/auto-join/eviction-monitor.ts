@@ -6,6 +6,7 @@
 //
 //   evicted by auto-join     mark the data to be set aside, and restart as an empty member
 //   removed by an operator   stop permanently, as etcd does
+//   removed by a recovery    stop permanently, although the old cluster still lists this member
 //   unknown                  keep the data, and ask again
 //
 // A peer reports an eviction only if it has this member's cluster ID and has just confirmed a
@@ -109,6 +110,7 @@ export class EvictionMonitor {
   *#queryStanding(): Task<"evicted" | "removed" | "unknown"> {
     const { memberId, clusterId } = this.#deps;
     const query = { cluster: idText(clusterId), member: idText(memberId) };
+    const wasRemovalReported = this.#isRemovalReported;
     const results = yield* all(
       this.#peerUrls().map((urls) =>
         attempt(this.#channel.send(urls, { action: "standing", query })),
@@ -118,6 +120,13 @@ export class EvictionMonitor {
     // A peer that got its database from an etcd member reports every eviction as a removal.
     if (statuses.includes(JoinStatus.Evicted)) return "evicted";
     if (statuses.includes(JoinStatus.Removed)) return "removed";
+    // A peer with a quorum knows every earlier removal in its own history. If it knows of none, the
+    // report came from a recovered member that cannot respond, such as a standby.
+    const isListed = results.some(
+      (result) => !(result instanceof Error) && result.members.some(({ id }) => id === memberId),
+    );
+    const isSuperseded = isListed && statuses.includes(JoinStatus.Unsupported) && !this.#wasForced;
+    if (isSuperseded && wasRemovalReported) return "removed";
     const isUnsupported = statuses.every((status) => status === JoinStatus.Unsupported);
     return isUnsupported && this.#isRemovalReported ? "removed" : "unknown";
   }

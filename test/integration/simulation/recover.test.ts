@@ -132,6 +132,22 @@ test("with --auto-join, the old cluster cannot evict the recovered member", asyn
   assert.equal(cluster.node(1).member, survivor);
 });
 
+test("old members with --auto-join exit, although the standby cannot tell them why", async () => {
+  const cluster = TestCluster.started({ size: 3, autoJoin: { spareHosts: 1 } });
+  cluster.checks.failsTest = false;
+  cluster.configure(4, { autoJoin: undefined });
+  addStandby(cluster, 4);
+  for (const at of [1, 2, 3, 4]) cluster.kill(at);
+  await runRecover(cluster, 4);
+  const standby = startAlone(cluster, 4);
+  for (const at of [1, 2, 3]) cluster.launch(at);
+  assert.ok(
+    cluster.until(() => cluster.removed.size >= 2),
+    "the old cluster has kept its quorum",
+  );
+  write(cluster, standby, "k", "new");
+});
+
 for (const tool of [runRecover, runForceNewCluster]) {
   test(`${tool.name} accepts a WAL that has an entry of a term, but not its hard state`, async () => {
     const cluster = TestCluster.started({ size: 3 });
