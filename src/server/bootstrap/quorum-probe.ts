@@ -27,7 +27,7 @@ export interface ProbedMember {
   readonly error: string;
 }
 
-type OldCluster = Pick<RecoveryPlan, "clusterId" | "self" | "others">;
+type OldCluster = Pick<RecoveryPlan, "clusterId" | "self" | "others" | "isOnlyVoter">;
 
 export function probeMembers(
   network: Pick<Network, "request">,
@@ -66,9 +66,10 @@ function* probeMember(
 
 /** Returns why the cluster must not be recovered, or undefined if nothing was found. */
 export function findObstacle(
-  { self, others }: OldCluster,
+  { self, others, isOnlyVoter }: OldCluster,
   probed: readonly ProbedMember[],
 ): string | undefined {
+  if (isOnlyVoter) return "this member is the only voter, so it needs no recovery; start it again";
   if (probed.some(({ state }) => state === "quorum")) {
     return "the cluster has a working quorum; start this member again, or fence the others first";
   }

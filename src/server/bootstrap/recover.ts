@@ -60,6 +60,8 @@ export interface RecoveryPlan {
   /** This member and the others, as of the end of the log. */
   readonly self: MemberRecord;
   readonly others: readonly MemberRecord[];
+  /** True if this member is a quorum by itself, whether or not the end of its log is committed. */
+  readonly isOnlyVoter: boolean;
   /** The revision after every entry in the log. */
   readonly revision: number;
   readonly newRevision: number;
@@ -144,7 +146,9 @@ export class Recovery {
       }
     };
 
+    const wasOnlyVoter = state.members.isLastVoter(memberId);
     await applyUpTo(lastKeptIndex);
+    const isOnlyVoter = wasOnlyVoter && state.members.isLastVoter(memberId);
     const oldMembers = state.members.all().map((member) => ({ ...member }));
     const self = oldMembers.find(({ id }) => id === memberId);
     if (self === undefined) {
@@ -179,6 +183,7 @@ export class Recovery {
       clusterId,
       self,
       others: oldMembers.filter((member) => member !== self),
+      isOnlyVoter,
       revision,
       newRevision,
       // The recovered member disarms the alarms of the members that it has removed.

@@ -168,6 +168,26 @@ for (const tool of [runRecover, runForceNewCluster]) {
   });
 }
 
+test("the only voter needs no recovery, unless the other's removal is not committed", async () => {
+  const cluster = TestCluster.started({ size: 2 });
+  cluster.elect(1);
+  cluster.world.runFor(6000);
+  const leader = cluster.member(1);
+  const { id } = cluster.member(2);
+  cluster.onSent = ({ entries }) => {
+    if (entries.some(({ type }) => type === EntryType.EntryConfChange)) cluster.diskOf(2).hang();
+  };
+  leader.membership.remove(id, () => {});
+  cluster.world.runFor(500);
+  for (const at of [1, 2]) cluster.kill(at);
+  const needed = await runRecover(cluster, 1);
+  assert.deepEqual([needed.others, findObstacle(needed, [])], [[], undefined]);
+
+  startAlone(cluster, 1);
+  cluster.stop(1);
+  assert.match(findObstacle(await runRecover(cluster, 1), []) ?? "none", /is the only voter/);
+});
+
 test("a running member, an empty directory and a learner without data are rejected", async () => {
   const cluster = TestCluster.started({ size: 1 });
   await assert.rejects(runRecover(cluster, 1, { dataDir: "/other" }), /has no WAL/);
@@ -243,7 +263,8 @@ test("the probe finds a quorum, or enough voters for one", () => {
   const records = members.all();
   const obstacleFor = (at: number): string => {
     const self = records.find(({ name }) => name === `m${at}`)!;
-    const old = { clusterId, self, others: records.filter((other) => other !== self) };
+    const others = records.filter((other) => other !== self);
+    const old = { clusterId, self, others, isOnlyVoter: false };
     const network =
       cluster.world.network.networkOf(9n) ?? cluster.world.machine(9n).start().network;
     return findObstacle(old, runTask(probeMembers(network, old), cluster.world)) ?? "none";
