@@ -467,7 +467,8 @@ tests:
       - { series: 'quorate_peer_one_way{job="etcd", instance="n2", member="n1"}', values: 1x5 }
       - { series: 'quorate_peer_disruptions{job="etcd", instance="n1", member="n3"}', values: 9x5 }
       - { series: 'quorate_peer_disruptions{job="etcd", instance="n3", member="n1"}', values: 1x5 }
-      - { series: 'quorate_peer_round_trip_seconds{job="etcd", instance="n3", member="n2"}', values: 0.25x5 }
+      - { series: 'quorate_peer_round_trip_seconds{job="etcd", instance="n3", member="n2", learner="false"}', values: 0.25x5 }
+      - { series: 'quorate_peer_round_trip_seconds{job="etcd", instance="n3", member="n4", learner="true"}', values: 0.25x5 }
       - { series: 'quorate_cpu_starvation_ratio{job="etcd", instance="n2"}', values: 0.4x5 }
       - { series: 'quorate_peer_clock_offset_seconds{job="etcd", instance="n3", member="n1"}', values: -30x5 }
       - { series: 'quorate_peer_clock_offset_seconds{job="etcd", instance="n3", member="n2"}', values: -30x5 }
@@ -498,7 +499,7 @@ tests:
       - alertname: EtcdPeerLinkSlow
         eval_time: 4m
         exp_alerts:
-          - exp_labels: { job: etcd, instance: n3, member: n2, severity: warning }
+          - exp_labels: { job: etcd, instance: n3, member: n2, learner: "false", severity: warning }
             exp_annotations:
               summary: A round trip from n3 to n2 takes 250ms.
               runbook_url: docs/runbooks/network.md

@@ -184,8 +184,9 @@ groups:
           summary: The network between {{ $labels.instance }} and {{ $labels.member }} is losing packets or flapping.
           runbook_url: docs/runbooks/network.md
       - alert: EtcdPeerLinkSlow
+        # No write waits for a learner, which may be a distant standby.
         expr: |
-          quorate_peer_round_trip_seconds > 0.1 # threshold: roundTripWarningSeconds
+          quorate_peer_round_trip_seconds{learner!="true"} > 0.1 # threshold: roundTripWarningSeconds
         for: 3m
         labels: { severity: warning }
         annotations:

@@ -582,16 +582,20 @@ export function usageMetrics(member: Member): Metric[] {
 
 const MEMORY_PRESSURE = { normal: 0, high: 1, exhausted: 2 } as const;
 
-function linkMetrics({ links, members }: Member): Metric[] {
+function linkMetrics({ links, members, status }: Member): Metric[] {
+  const labelsOf = (id: bigint) => ({ member: members.find(id)?.name || idText(id) });
   const byPeer = (read: (link: PeerLink) => number) => (): Sample[] =>
-    links.report().map((link) => ({
-      labels: { member: members.find(link.memberId)?.name || idText(link.memberId) },
-      value: read(link),
-    }));
+    links.report().map((link) => ({ labels: labelsOf(link.memberId), value: read(link) }));
+  const roundTrips = (): Sample[] =>
+    links.report().map(({ memberId, roundTripUs }) => {
+      const hasLearner = status.isLearner || members.find(memberId)?.isLearner === true;
+      const labels = { ...labelsOf(memberId), learner: String(hasLearner) };
+      return { labels, value: roundTripUs / 1e6 };
+    });
   return gauges({
     quorate_peer_round_trip_seconds: [
-      "Median of the latest round trips to a peer, without delays in either process. 0 if unknown.",
-      byPeer(({ roundTripUs }) => roundTripUs / 1e6),
+      "Median of the latest round trips to a peer, without delays in either process. 0 if unknown. The label learner is true if either end is a learner.",
+      roundTrips,
     ],
     quorate_peer_disruptions: [
       "How often in the last minute the network delayed a peer's responses by at least 180 ms.",

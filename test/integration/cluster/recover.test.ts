@@ -32,6 +32,10 @@ test("recover checks for a quorum with the member's certificates, asks, and keep
   const hasNoLag = async (): Promise<boolean> =>
     /^quorate_follower_lag_seconds\{member="m2"\} 0$/m.test((await main.probe("/metrics")).body);
   await until(hasNoLag);
+  for (const member of [main, standby]) {
+    const roundTrip = /^quorate_peer_round_trip_seconds\{.*learner="true"/m;
+    await until(async () => roundTrip.test((await member.probe("/metrics")).body));
+  }
   await cluster.assertEqual();
   const assertRefused = async (reason: RegExp, ...flags: string[]): Promise<void> => {
     const { code, output } = await runRecoverCommand(dataDir, ...flags);
