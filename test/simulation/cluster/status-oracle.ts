@@ -14,6 +14,7 @@ import {
   diagnose,
   type EndpointResult,
 } from "../../../src/cmd/etcdctl/commands/admin/status-diagnosis.ts";
+import { DISRUPTION_WINDOW_MS } from "../../../src/server/health/link-history.ts";
 import type { Member } from "../../../src/server/member/member.ts";
 import type { HealthReport, Problem } from "../../../src/wire/generated/messages/quorate.ts";
 import type { SimCluster } from "./cluster.ts";
@@ -66,6 +67,7 @@ export class StatusOracle {
   #electionsInFaults = 0;
   #termBeforeFault: number | undefined;
   #failuresBeforeFault = 0;
+  #hasHitLeader = false;
   #faultEndedAtMs = Number.NEGATIVE_INFINITY;
   /** When the latest query was sent. */
   #queriedAtMs = 0;
@@ -90,8 +92,14 @@ export class StatusOracle {
   }
 
   /** Follows a fault that has just been injected, ends it, and waits for the report to clear. */
-  async expectDiagnosis(fault: Fault): Promise<void> {
-    const { world } = this.#cluster;
+  async expectDiagnosis(injected: Fault): Promise<void> {
+    const { world, leader } = this.#cluster;
+    // A link that has become slow within a minute of another fault has really been flapping.
+    const isRelapse =
+      injected.codes.includes("link-slow") &&
+      world.nowMs < this.#faultEndedAtMs + DISRUPTION_WINDOW_MS;
+    const fault = isRelapse ? { ...injected, codes: [...injected.codes, "link-lossy"] } : injected;
+    this.#hasHitLeader = fault.nodes.some((node) => node === leader);
     this.#termBeforeFault = this.#term;
     this.#failuresBeforeFault = this.#failureCount;
     const deadlineMs = world.nowMs + DIAGNOSED_WITHIN_MS;
@@ -132,6 +140,9 @@ export class StatusOracle {
       if (this.#isTrueLeaderProblem(problem) || isBackupConsequence(fault, problem)) continue;
       if (this.#isTrueSymptom(fault, problem)) continue;
       if (!isDue && isEarlySign(fault, problem)) continue;
+      // Replacing a leader can take four election timeouts, during which no member commits.
+      const isStalled = problem.code === "member-not-serving" && problem.severity !== "CRITICAL";
+      if (!isDue && isStalled && this.#hasHitLeader) continue;
       this.#reject("misattributed", fault.description, problem);
     }
   }
