@@ -19,7 +19,7 @@ const RECOVERY_MESSAGES: Readonly<Record<string, string>> = {
   "auto-maintenance": "auto-maintenance",
   "database scrub found no corruption": "scrub",
   "aborted reads that were blocking a compaction, because space is short": "slow readers aborted",
-  "transferring leadership because of": "leadership moved off a bad disk",
+  "transferring leadership automatically": "automatic leadership transfer",
   "slowing down writes": "flow control",
   "shedding clients": "clients shed",
   "finished defragment": "requested defragmentation",
