@@ -19,7 +19,6 @@ const RECOVERY_MESSAGES: Readonly<Record<string, string>> = {
   "auto-maintenance": "auto-maintenance",
   "database scrub found no corruption": "scrub",
   "aborted reads that were blocking a compaction, because space is short": "slow readers aborted",
-  "transferring leadership automatically": "automatic leadership transfer",
   "slowing down writes": "flow control",
   "shedding clients": "clients shed",
   "finished defragment": "requested defragmentation",
@@ -51,6 +50,7 @@ const EXPECTED: Readonly<Record<string, readonly string[]>> = {
     "restore from a backup",
     "transfer for priority",
     "transfer for reachability",
+    "transfer for slow-disk",
   ],
   check: [
     "control keys",
