@@ -326,7 +326,7 @@ function notStartedProblem(cluster: Cluster, member: MemberHealth): Problem {
     summary: `member ${displayName(member)} was added but has not started`,
     details: [
       `Error seen by ${cluster.reporter}: ${member.probeError || "no response"}.`,
-      'Start the member with the settings that "etcdctl member add" printed.',
+      'Start the member with the settings that "etcdctl member add" printed. If it was added by mistake, remove it.',
     ],
     checks: serviceChecks(cluster, member, "status"),
     runbook: "member-down",

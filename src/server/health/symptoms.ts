@@ -195,7 +195,7 @@ function applicationSymptoms({ reporting, reporterId }: Cluster): Problem[] {
               `Possible cause: a loopback address in --advertise-client-urls, on ${namesOf(onLoopback)}.`,
             ]
           : []),
-        "The members cannot see why its requests have stopped, so read its log. If it was stopped on purpose, this warning clears after an hour.",
+        "If no other problem explains this, read its log. If it was stopped on purpose, this warning clears after an hour.",
       ];
       return newProblem("application-lost", {
         severity: "WARNING",

@@ -234,7 +234,7 @@ function splitBrain(quorums: readonly HealthReport[]): Problem {
         (report, at) =>
           `${leaders[at]} leads ${membershipText(report)}, at revision ${report.header?.revision}.`,
       ),
-      "This happens if --force-new-cluster is used, or a backup is restored, while the old members are still running.",
+      "This happens if a member is bootstrapped again, restored from a backup or started with --force-new-cluster while the old members are still running.",
       "Only one side's writes can be kept. Stop the clients, save a snapshot of each side, and do not reconnect the sides.",
     ],
     runbook: "split-brain",
