@@ -65,6 +65,11 @@ export class OutageOracle {
     this.#committedMs = nowMs;
   }
 
+  /** Called before a failure is recorded whose cause arose after the last status. */
+  onNewCause(client: string): void {
+    delete this.#clients.get(client)?.suspicion;
+  }
+
   /** Called when a client stops for good. */
   forget(client: string): void {
     this.#clients.delete(client);

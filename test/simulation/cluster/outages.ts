@@ -36,23 +36,33 @@ const STARTUP_MS = 20_000;
 const KEY = Buffer.from("probe");
 const ALERT_METRICS = /^(quorate_(stall_seconds|caught_up)|etcd_server_(is|has)_leader)$/;
 
+/** The process that each node was running when the status was last requested, if any. */
+type QueriedMembers = Map<SimNode, Member | undefined>;
+
 /** The members must have been started. */
 export async function checkOutages(cluster: SimCluster): Promise<void> {
   const { world, plan } = cluster;
   const oracle = new OutageOracle((rule, detail) => cluster.fail(new Violation(rule, detail)));
   const endMs = world.nowMs + plan.durationMs;
-  startClients(cluster, oracle, endMs);
+  const queried: QueriedMembers = new Map();
+  startClients(cluster, { oracle, queried, endMs });
   while (world.nowMs < endMs) {
     await cluster.runAsync(CHECK_INTERVAL_MS);
     const due = oracle.due(world.nowMs);
     if (due.writes !== undefined) checkAlerts(cluster, oracle, due);
     // A query makes the members poll each other, so it must not happen before it is needed.
-    if (due.clients.length > 0) checkStatus(cluster, oracle, due);
+    if (due.clients.length > 0) {
+      for (const node of cluster.nodes) queried.set(node, node.member);
+      checkStatus(cluster, oracle, due);
+    }
     if (plan.faults.size === 0 && world.nowMs > STARTUP_MS) expectHealthy(cluster);
   }
 }
 
-function startClients(cluster: SimCluster, oracle: OutageOracle, endMs: number): void {
+function startClients(
+  cluster: SimCluster,
+  { oracle, queried, endMs }: { oracle: OutageOracle; queried: QueriedMembers; endMs: number },
+): void {
   const { world } = cluster;
   const random = world.random.fork("outage clients");
   const intervalMs = random.pick(INTERVALS_MS);
@@ -73,6 +83,9 @@ function startClients(cluster: SimCluster, oracle: OutageOracle, endMs: number):
         }
         // A member that rejoins is a learner at first, and a learner is not meant to serve.
         if (result === Errors.NotSupportedForLearner) oracle.forget(name);
+        // A client can sleep through a recovery, and then meet a new crash or a new leader.
+        const hasExited = queried.get(node) !== undefined && queried.get(node) !== node.member;
+        if (hasExited || result === Errors.LeaderChanged) oracle.onNewCause(name);
         if (cluster.oracle.index > index) oracle.onCommit(world.nowMs);
         index = cluster.oracle.index;
         const isOk = result instanceof Uint8Array;
