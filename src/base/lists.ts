@@ -13,9 +13,12 @@ export function maxOf(numbers: Iterable<number>, floor: number = Number.NEGATIVE
   return max;
 }
 
-/** Returns the minimum of `numbers`, or Infinity if there are none. */
-export function minOf(numbers: Iterable<number>): number {
-  let min = Number.POSITIVE_INFINITY;
+/** Returns the minimum of `numbers` and `ceiling`. */
+export function minOf(
+  numbers: Iterable<number>,
+  ceiling: number = Number.POSITIVE_INFINITY,
+): number {
+  let min = ceiling;
   for (const item of numbers) if (item < min) min = item;
   return min;
 }

@@ -3,6 +3,7 @@
 import { shortDurationText } from "../base/duration-text.ts";
 import { countOf, listOf, percentOf } from "../base/english.ts";
 import { humanSize } from "../base/human-size.ts";
+import { minOf } from "../base/lists.ts";
 import { printable } from "../base/printable.ts";
 import type {
   ArchiveHealth,
@@ -128,7 +129,7 @@ export function withLongElectionTimeout<Member extends Pick<MemberHealth, "repor
   members: readonly Member[],
 ): Member[] {
   const timeoutOf = ({ report }: Member) => numericSetting(report, "election-timeout");
-  const shortestMs = members.reduce((min, one) => Math.min(min, timeoutOf(one) ?? min), Infinity);
+  const shortestMs = minOf(members.flatMap((member) => timeoutOf(member) ?? []));
   return members.filter((member) => isLongElectionTimeout(timeoutOf(member) ?? 0, shortestMs));
 }
 

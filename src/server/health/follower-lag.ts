@@ -6,6 +6,7 @@
 // entry has no lag, however long the cluster has been idle or the member has been unreachable. The
 // lag is unknown if the member lacks an entry from before this leader's term.
 
+import { minOf } from "../../base/lists.ts";
 import type { Clock } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { FollowerLag } from "../../wire/generated/messages/quorate.ts";
@@ -73,7 +74,7 @@ export class FollowerLagMeter {
 
   #dropStoredSamples(): void {
     const matches = this.#matchIndexes().map(([, match]) => match);
-    const stored = matches.reduce((low, match) => Math.min(low, match), this.#deps.raft.commit);
+    const stored = minOf(matches, this.#deps.raft.commit);
     this.#baseIndex = Math.max(this.#baseIndex, stored);
     this.#samples = this.#samples.filter(({ index }) => index > stored);
   }

@@ -13,6 +13,7 @@
 // sample that this explains says nothing about the network.
 
 import { assert } from "../../base/assert.ts";
+import { minOf } from "../../base/lists.ts";
 import type { ProbeResponse } from "../../wire/generated/messages/peer.ts";
 import type { PeerLink } from "../../wire/generated/messages/quorate.ts";
 
@@ -187,7 +188,7 @@ export class LinkHistory {
   }
 
   #addSample(atMs: number, tookMs: number): void {
-    const fastestMs = this.#roundTripsMs.reduce((min, ms) => Math.min(min, ms), tookMs);
+    const fastestMs = minOf(this.#roundTripsMs, tookMs);
     const delayMs = tookMs - fastestMs;
     const isLate = delayMs >= MIN_RETRANSMISSION_MS && tookMs > MAX_NORMAL_ROUND_TRIPS * fastestMs;
     this.#roundTripsMs = withLatest(this.#roundTripsMs, tookMs);
