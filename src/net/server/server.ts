@@ -83,7 +83,7 @@ export interface ClientServerOptions {
 const CLOSE_POLL_MS = 20;
 /** How long `startShedding` lets clients act on the GOAWAY before it closes their connections. */
 const SHED_GRACE_MS = 250;
-/** The kernel reports a timeout as one of the others if it has received an ICMP error. */
+/** After an ICMP error, the kernel reports a timeout as EHOSTUNREACH or ENETUNREACH. */
 const TIMEOUT_CODES: ReadonlySet<unknown> = new Set(["ETIMEDOUT", "EHOSTUNREACH", "ENETUNREACH"]);
 
 export class ClientServer {

@@ -91,24 +91,26 @@ export class Applications {
 
   /** Merges a peer's `report`, which was received at `atMs`. */
   merge(applications: readonly Application[], atMs: number): void {
-    for (const peers of applications.slice(0, MAX_APPLICATIONS)) {
-      const lastMs = atMs - peers.idleMs;
+    for (const reported of applications.slice(0, MAX_APPLICATIONS)) {
+      const lastMs = atMs - reported.idleMs;
       if (this.#clock.monotonicMs() - lastMs > FORGET_AFTER_MS) continue;
-      const own = this.#find(peers.user, peers.product, lastMs);
-      const leadMs = lastMs - own.lastMs;
+      const own = this.#find(reported.user, reported.product, lastMs);
+      const newerByMs = lastMs - own.lastMs;
       const isNew = own.address === "";
-      if (isNew || leadMs > TRANSIT_TOLERANCE_MS) {
-        own.address = `${peers.address}:0`;
-        own.firstMs = lastMs - peers.activeMs;
+      if (isNew || newerByMs > TRANSIT_TOLERANCE_MS) {
+        // Reports omit the port, but `hostOf` expects one.
+        own.address = `${reported.address}:0`;
+        own.firstMs = lastMs - reported.activeMs;
         own.lastMs = lastMs;
-        own.leaseEndMs = peers.leaseMs > 0 ? lastMs + peers.leaseMs : Number.NEGATIVE_INFINITY;
-        own.hasTimedOut = peers.timedOut;
+        own.leaseEndMs =
+          reported.leaseMs > 0 ? lastMs + reported.leaseMs : Number.NEGATIVE_INFINITY;
+        own.hasTimedOut = reported.timedOut;
         continue;
       }
-      if (leadMs >= -TRANSIT_TOLERANCE_MS) own.hasTimedOut ||= peers.timedOut;
+      if (newerByMs >= -TRANSIT_TOLERANCE_MS) own.hasTimedOut ||= reported.timedOut;
       // The application may have come here from the peer, or returned after an outage.
-      const isContinued = own.firstMs - lastMs < ESTABLISHED_AFTER_MS || peers.lost;
-      if (isContinued) own.firstMs = Math.min(own.firstMs, lastMs - peers.activeMs);
+      const isContinued = own.firstMs - lastMs < ESTABLISHED_AFTER_MS || reported.lost;
+      if (isContinued) own.firstMs = Math.min(own.firstMs, lastMs - reported.activeMs);
     }
   }
 
