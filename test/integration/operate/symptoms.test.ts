@@ -74,7 +74,10 @@ describe("symptoms", { concurrency: true }, () => {
     const expiries = async () => (await get("/metrics")).match(/^quorate_certificate_expiry.*/gm);
     const before = await expiries();
     copyFileSync(ca.issue("renewed").certFile, server.certFile);
-    assert.match(await ctl("status"), /would fail to start.*private key does not match/s);
+    // On a fast host, the member still has the previous report in its cache.
+    const isReported = async () =>
+      /would fail to start.*private key does not match/s.test(await ctl("status"));
+    await until(isReported, { what: "a warning about the mismatched certificate" });
     assert.deepEqual(await expiries(), before);
   });
 
