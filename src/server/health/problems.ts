@@ -244,7 +244,7 @@ function unreachableProblem(cluster: Cluster, member: MemberHealth): Problem {
   const contact =
     lastContactMs < 0
       ? `no contact since ${reporter} started ${shortDurationText(uptimeMs)} ago`
-      : `last contact ${shortDurationText(lastContactMs)} ago`;
+      : `last report ${shortDurationText(lastContactMs)} ago`;
   if (hasProbeError(member, "previous-incarnation")) {
     return newProblem("member-previous-incarnation", {
       severity: "WARNING",
