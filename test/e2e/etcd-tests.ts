@@ -114,7 +114,7 @@ class Runner {
     return names.split("\n").map((name) => ({ suite, name }));
   }
 
-  /** Runs one test. Returns "" if it passed, otherwise what it printed. */
+  /** Runs one test, and returns its output. */
   async run({ suite, name }: Test): Promise<string> {
     const binDir = NEEDS_STOCK_ETCDCTL.test(name) ? this.#binDirWithStockEtcdctl : this.#binDir;
     const args = ["-bin-dir", binDir, "-test.v", "-test.run", `^${name}$`];
@@ -142,28 +142,42 @@ class Runner {
     // A killed test leaks its servers, which can be found by the directory in their arguments.
     spawnSync("pkill", ["-9", "-f", temporary]);
     rmSync(temporary, { recursive: true, force: true });
-    // Check the output, not the exit code, because some passing tests leak goroutines and exit
-    // nonzero.
-    return /^PASS$/m.test(output) ? "" : output;
+    return output;
   }
+}
+
+/**
+ * The exit code is of no use, because some passing tests leak goroutines and exit nonzero. Go also
+ * ends with PASS if a test has skipped itself, or each of its subtests has.
+ */
+function outcomeOf(output: string): "passed" | "skipped" | "failed" {
+  if (!/^PASS$/m.test(output)) return "failed";
+  const hasSkips = /^ *--- SKIP/m.test(output);
+  return hasSkips && !/^ +--- PASS/m.test(output) ? "skipped" : "passed";
 }
 
 async function main(): Promise<void> {
   const directory = mkdtempSync(join(tmpdir(), "quorate-etcd-tests-"));
   const runner = new Runner(directory);
   const selected = new RegExp(process.argv[3] ?? "");
+  const counts = { passed: 0, skipped: 0, failed: 0 };
   const tests = SUITES.flatMap((suite) => runner.tests(suite)).filter(({ suite, name }) => {
     if (!selected.test(`${suite} ${name}`)) return false;
     const reason = SKIPPED.find(([pattern]) => pattern.test(name))?.[1];
-    if (reason !== undefined) console.log(`skipped   ${name}: ${reason}`);
-    return reason === undefined;
+    if (reason === undefined) return true;
+    console.log(`skipped   ${name}: ${reason}`);
+    counts.skipped++;
+    return false;
   });
-  const failed: Test[] = [];
   const work = async (waiting: Test[]): Promise<void> => {
     for (let test = waiting.shift(); test !== undefined; test = waiting.shift()) {
       const output = await runner.run(test);
-      if (output === "") continue;
-      failed.push(test);
+      const outcome = outcomeOf(output);
+      counts[outcome]++;
+      for (const [, name] of output.matchAll(/^ *--- SKIP: (\S+)/gm)) {
+        console.log(`skipped   ${name}: it skips itself`);
+      }
+      if (outcome !== "failed") continue;
       const path = join(directory, `${test.name}.log`);
       writeFileSync(path, output);
       console.log(`failed    ${test.suite} ${test.name}: ${path}`);
@@ -172,8 +186,8 @@ async function main(): Promise<void> {
   await work(tests.filter(({ name }) => NEEDS_IDLE_HOST.test(name)));
   const concurrent = tests.filter(({ name }) => !NEEDS_IDLE_HOST.test(name));
   await Promise.all(Array.from({ length: runner.concurrency }, () => work(concurrent)));
-  console.log(`${tests.length - failed.length} passed, ${failed.length} failed`);
-  process.exitCode = failed.length === 0 ? 0 : 1;
+  console.log(`${counts.passed} passed, ${counts.skipped} skipped, ${counts.failed} failed`);
+  process.exitCode = counts.failed === 0 ? 0 : 1;
 }
 
 await main();
