@@ -204,7 +204,7 @@ async function changeLeaders(): Promise<void> {
 async function partitionFollower(): Promise<void> {
   const [leader, follower] = await leaderFirst();
   const direct = new Client({ endpoints: [leader!.endpoint] });
-  cluster.cut(leader!, follower!);
+  cluster.isolate(follower!);
   await untilFiring(
     "EtcdMemberLagging",
     "a member is partitioned while clients write",
@@ -268,7 +268,7 @@ async function injectCriticalFaults(): Promise<void> {
   await untilFiring("EtcdWritesStalled", "the last member has no quorum");
   await untilFiring("EtcdNoMemberServing", "the last member has no quorum");
   for (const member of cluster.members.slice(1)) {
-    for (const other of cluster.members) if (other !== member) cluster.cut(member, other);
+    cluster.isolate(member);
     member.start([QUOTA, "--force-new-cluster"]);
   }
   await untilFiring("EtcdSplitBrain", "two members are forced into new clusters");

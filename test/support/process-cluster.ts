@@ -146,6 +146,11 @@ export class ProcessCluster {
     b.blockDialsFrom(a);
   }
 
+  /** Cuts all of a member's links. The cluster would work around one by moving leadership. */
+  isolate(member: ClusterMember): void {
+    for (const other of this.members) if (other !== member) this.cut(member, other);
+  }
+
   heal(): void {
     for (const member of this.members) member.healLinks();
   }

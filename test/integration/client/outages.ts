@@ -50,7 +50,7 @@ const linkOutage = (name: string, fault: LinkFault, count: number): Outage => ({
 const isolate = async ({ cluster }: OutageFixture, isLeader: boolean): Promise<void> => {
   const leader = cluster.members.indexOf(await cluster.leader());
   const isolated = cluster.members.find((_, index) => (index === leader) === isLeader)!;
-  for (const other of cluster.members) if (other !== isolated) cluster.cut(isolated, other);
+  cluster.isolate(isolated);
 };
 
 export const OUTAGES: readonly Outage[] = [

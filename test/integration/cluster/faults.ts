@@ -57,7 +57,7 @@ export const FAULTS: readonly Fault[] = [
     name: "isolate one member",
     inject: async (cluster, random) => {
       const isolated = pick(cluster.members, random);
-      for (const other of cluster.members) if (other !== isolated) cluster.cut(isolated, other);
+      cluster.isolate(isolated);
       await pause(random);
     },
   },
@@ -86,7 +86,7 @@ export const FAULTS: readonly Fault[] = [
     name: "isolate and kill one member",
     inject: async (cluster, random) => {
       const isolated = pick(cluster.members, random);
-      for (const other of cluster.members) if (other !== isolated) cluster.cut(isolated, other);
+      cluster.isolate(isolated);
       await pause(random);
       await isolated.stop();
     },
