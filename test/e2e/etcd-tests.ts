@@ -12,6 +12,7 @@
 // Run it on an idle machine. Many tests have short deadlines.
 
 import { spawn, spawnSync } from "node:child_process";
+import { once } from "node:events";
 import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join, resolve } from "node:path";
@@ -50,9 +51,11 @@ const NEEDS_STOCK_ETCDCTL =
 
 /**
  * Tests that run one at a time, as they do in etcd. TestWatchDelay* saturate two cores and assert a
- * latency limit. TestV3Metrics* read the metrics without waiting for `etcdctl watch` to exit.
+ * latency limit. TestV3Metrics* read the metrics without waiting for `etcdctl watch` to exit. The
+ * maintenance tests with authentication have 10 s to start three members and run about ten commands.
  */
-const NEEDS_IDLE_HOST = /^(TestWatchDelay|TestV3MetricsSecure|TestV3MetricsInsecure)/;
+const NEEDS_IDLE_HOST =
+  /^Test(WatchDelay|V3Metrics(Secure|Insecure)|(Defragment|HashKV|Status)With\w+Auth$)/;
 
 /** A few tests need a non-loopback address. No packet leaves the namespace. */
 const NETWORK_SETUP = `ip link set lo up
@@ -137,10 +140,13 @@ class Runner {
       });
     }
     const killTimer = setTimeout(() => process.kill(-child.pid!, "SIGKILL"), TIMEOUT_MS);
-    await new Promise((done) => child.on("exit", done));
+    const closed = once(child, "close");
+    await once(child, "exit");
     clearTimeout(killTimer);
     // A killed test leaks its servers, which can be found by the directory in their arguments.
     spawnSync("pkill", ["-9", "-f", temporary]);
+    // The exit can be reported before the output has been read.
+    await closed;
     rmSync(temporary, { recursive: true, force: true });
     return output;
   }
