@@ -52,10 +52,10 @@ const NEEDS_STOCK_ETCDCTL =
 /**
  * Tests that run one at a time, as they do in etcd. TestWatchDelay* saturate two cores and assert a
  * latency limit. TestV3Metrics* read the metrics without waiting for `etcdctl watch` to exit. The
- * maintenance tests with authentication have 10 s to start three members and run about ten commands.
+ * maintenance tests with authentication have 10 s to start three members and ten commands.
  */
 const NEEDS_IDLE_HOST =
-  /^Test(WatchDelay|V3Metrics(Secure|Insecure)|(Defragment|HashKV|Status)With\w+Auth$)/;
+  /^(TestWatchDelay|TestV3MetricsSecure|TestV3MetricsInsecure|Test(Defragment|HashKV|Status)With\w+Auth$)/;
 
 /** A few tests need a non-loopback address. No packet leaves the namespace. */
 const NETWORK_SETUP = `ip link set lo up
