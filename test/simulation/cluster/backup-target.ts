@@ -21,7 +21,8 @@ const OUTAGE_MS: readonly number[] = [2000, 10_000, 60_000];
 export class BackupTarget {
   readonly bucket: SimBucket = new SimBucket();
   /** When the files were last deleted. */
-  emptiedAtMs: number = -Infinity;
+  #emptiedAtMs: number | undefined;
+  #outageEndedAtMs = -Infinity;
   readonly #isLocal: boolean;
 
   constructor(plan: Plan) {
@@ -39,6 +40,13 @@ export class BackupTarget {
     return node.machine.disk.contentsOf(LOCAL_BACKUP_DIRECTORY);
   }
 
+  /** How long members have been able to see that the files were deleted; Infinity if none were. */
+  lossVisibleForMs(nowMs: number): number {
+    if (this.#emptiedAtMs === undefined) return Infinity;
+    if (this.bucket.status !== "up") return 0;
+    return nowMs - Math.max(this.#emptiedAtMs, this.#outageEndedAtMs);
+  }
+
   /** The "targetFull" fault: for a while, the bucket fails or the data disk is nearly full. */
   fill(cluster: SimCluster, node: SimNode, nemesis: Nemesis): void {
     const { random } = nemesis;
@@ -47,6 +55,7 @@ export class BackupTarget {
     else this.bucket.status = random.pick(["down", "lossy", "hanging"]);
     nemesis.later(random.between(0, random.pick(OUTAGE_MS)), () => {
       node.machine.disk.availableBytes = Infinity;
+      if (this.bucket.status !== "up") this.#outageEndedAtMs = cluster.world.nowMs;
       this.bucket.status = "up";
     });
   }
@@ -57,7 +66,7 @@ export class BackupTarget {
     // The nemesis must not consume a disk fault that was scheduled for the member.
     if (this.#isLocal && cluster.faultyDisks.has(node)) return;
     cluster.errorLines.allow(BACKUP_FAILED);
-    this.emptiedAtMs = cluster.world.nowMs;
+    this.#emptiedAtMs = cluster.world.nowMs;
     this.bucket.files.clear();
     if (!this.#isLocal) return;
     disk.remove(LOCAL_BACKUP_DIRECTORY);

@@ -72,7 +72,7 @@ export async function checkBackupsAtEnd(cluster: SimCluster): Promise<void> {
 async function checkMember(cluster: SimCluster, node: SimNode): Promise<void> {
   const { backupTarget, divergence, world } = cluster;
   if (!node.isReady || node.member!.status.isQuarantined || divergence.observe(node)) return;
-  if (world.nowMs - backupTarget.emptiedAtMs < NOTICE_EMPTIED_MS) return;
+  if (backupTarget.lossVisibleForMs(world.nowMs) < NOTICE_EMPTIED_MS) return;
   const { archive, ageMs, failing, revision } = node.member!.health.backup()!;
   const files = ownFilesOf(cluster, node);
   const timelines = await readCatalog(files);
