@@ -373,8 +373,8 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
       }
       for (const id of [3, 2, 1]) {
         cluster.restart(id, { clientUrls: ["https://127.0.0.1:2379"] });
-        cluster.world.runFor(15_000);
       }
+      cluster.world.runFor(45_000);
     },
   },
   "writes-stalled": {
