@@ -643,6 +643,15 @@ test("a directory that hangs is reported and not touched, and backups resume whe
   assert.equal(harness.attempt(backups), null);
 });
 
+test("a member that was paused does not blame the directory", () => {
+  const harness = new Harness();
+  harness.blockedCallers = [];
+  const backups = harness.start();
+  harness.cluster.world.machine(1n).pause(2 * MINUTE_MS);
+  harness.runFor(2 * MINUTE_MS + 1000);
+  assert.equal(backups.lastFailure, null);
+});
+
 test("a write that hangs is reported, and does not prevent a defragmentation", () => {
   const harness = new Harness();
   const { cluster, disk, member } = harness;

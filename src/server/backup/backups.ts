@@ -635,7 +635,11 @@ export class Backups {
     report = (failure: string): void => this.#recordStuck(failure),
   ): Task<T> {
     const failure = `${what} within ${shortDurationText(timeoutMs)}`;
-    const timer = this.#deps.clock.after(timeoutMs, () => report(failure));
+    const { clock } = this.#deps;
+    // Wait in two halves, so that a pause of this process cannot use up the whole timeout.
+    let timer = clock.after(timeoutMs / 2, () => {
+      timer = clock.after(timeoutMs / 2, () => report(failure));
+    });
     try {
       return yield* task;
     } finally {
