@@ -7,12 +7,16 @@ import { scaled } from "../../support/scale.ts";
 
 const SEEDS = Number(process.env["SIM_SEEDS"] ?? scaled(2, 5));
 const FIRST_SEED = Number(process.env["SIM_FROM"] ?? 1);
+/** What a seed exercises changes with the code, so a few more may be needed to cover the basics. */
+const MAX_EXTRA_SEEDS = 5;
 /** Long enough for several elections; use `npm run sim` for longer runs. */
 const DURATION_MS = 5000;
 
 test("random clusters pass all checks", async () => {
-  const total = new Map<string, number>();
-  for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++) {
+  // Guard against a vacuous pass: the runs must exercise the main operations.
+  let missing = ["responses", "operation put", "operation range", "operation watch", "fault"];
+  for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS || missing.length > 0; seed++) {
+    assert.ok(seed < FIRST_SEED + SEEDS + MAX_EXTRA_SEEDS, `never reached: ${missing.join(", ")}`);
     const { failure, counts, table } = await simulate(seed, {
       overrides: { durationMs: DURATION_MS },
     });
@@ -20,18 +24,8 @@ test("random clusters pass all checks", async () => {
       const replay = `npm run sim -- ${seed} --duration ${DURATION_MS}`;
       throw new Error(`${replay}\n${table}\n${failure.error}`, { cause: failure.error });
     }
-    for (const [what, count] of counts) total.set(what, (total.get(what) ?? 0) + count);
-  }
-  // Guard against a vacuous pass: the runs must have exercised the main operations.
-  for (const what of [
-    "responses",
-    "operation put",
-    "operation range",
-    "operation watch",
-    "fault",
-  ]) {
-    const isReached = [...total.keys()].some((name) => name.startsWith(what));
-    assert.ok(isReached, `${what}: ${JSON.stringify([...total])}`);
+    const reached = [...counts.keys()];
+    missing = missing.filter((what) => !reached.some((name) => name.startsWith(what)));
   }
 });
 
