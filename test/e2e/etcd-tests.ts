@@ -52,7 +52,7 @@ const NEEDS_STOCK_ETCDCTL =
 /**
  * Tests that run one at a time, as they do in etcd. TestWatchDelay* saturate two cores and assert a
  * latency limit. TestV3Metrics* read the metrics without waiting for `etcdctl watch` to exit. The
- * maintenance tests with authentication have 10 s to start three members and ten commands.
+ * maintenance tests with authentication have 10 s to start three members and run ten commands.
  */
 const NEEDS_IDLE_HOST =
   /^(TestWatchDelay|TestV3MetricsSecure|TestV3MetricsInsecure|Test(Defragment|HashKV|Status)With\w+Auth$)/;

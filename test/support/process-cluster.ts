@@ -146,7 +146,7 @@ export class ProcessCluster {
     b.blockDialsFrom(a);
   }
 
-  /** Cuts all of a member's links. The cluster would work around one by moving leadership. */
+  /** Cuts all of a member's links, so that no leadership transfer can restore its service. */
   isolate(member: ClusterMember): void {
     for (const other of this.members) if (other !== member) this.cut(member, other);
   }
