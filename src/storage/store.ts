@@ -74,6 +74,8 @@ export class Store {
   #prefetchCount = 0;
   #isClosing = false;
   #afterPrefetches: (() => void) | undefined;
+  /** The state that the background freelist scan has pinned. */
+  #scannedView: View | undefined;
 
   /**
    * If `loadsFreelist` is false, a caller that writes to the store must run `freelistScan`. Writes
@@ -91,7 +93,7 @@ export class Store {
   /** Finishes the freelist scan while the file is in use. Stops early if the store is closing. */
   scanFreelistInBackground(clock: Clock, done: (error: Error | null) => void): void {
     const { pageSize } = this.db;
-    const view = this.pin();
+    this.#scannedView = this.pin();
     const { freelistScan } = this;
     const step = (): void => {
       let error: Error | null = null;
@@ -100,16 +102,21 @@ export class Store {
         if (next?.done === false) {
           const { start, count } = next.value;
           const scheduleStep = (): void => clock.jobs.internal.enqueue(step);
-          this.file.prefetch(start * pageSize, count * pageSize, scheduleStep);
+          this.prefetch(start * pageSize, count * pageSize, scheduleStep);
           return;
         }
       } catch (caught) {
         error = caught as Error;
       }
-      this.unpin(view);
+      this.#unpinScannedView();
       done(error);
     };
     clock.jobs.internal.enqueue(step);
+  }
+
+  #unpinScannedView(): void {
+    if (this.#scannedView !== undefined) this.unpin(this.#scannedView);
+    this.#scannedView = undefined;
   }
 
   /** Loads a range into the OS page cache on the thread pool. The file stays open until `done`. */
@@ -197,6 +204,8 @@ export class Store {
    * no prefetch is in flight, at which point only pins can keep the file open and locked.
    */
   closeWhenUnused(done?: () => void): void {
+    // The caller cannot wait for the scan's pin, and may open the file again as soon as it is done.
+    this.#unpinScannedView();
     this.#isClosing = true;
     this.#closeIfUnused();
     if (this.#prefetchCount > 0) this.#afterPrefetches = done;
