@@ -1005,3 +1005,15 @@ test("many stalled readers of a large snapshot do not each hold a large buffer",
   }
   assert.deepEqual([chunkSizes[0], chunkSizes.at(-1)], [8 << 20, 1 << 20]);
 });
+
+test("closing releases the lock at any point of the background freelist scan", () => {
+  const h = new Harness(1, { backgroundScanMinBytes: 0 });
+  for (let main = 1; main <= 3000; main++) h.putRecord(main, 0, "value ".repeat(60));
+  h.commit();
+  h.reopen();
+  for (let delayMs = 0; delayMs < 2; delayMs += 0.1) {
+    assert.equal(h.backend.readTxCount, 2, "the scan should be running");
+    if (delayMs > 0) h.world.runFor(delayMs);
+    h.reopen();
+  }
+});
