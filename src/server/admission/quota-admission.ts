@@ -12,9 +12,6 @@
 //                                compacting more slowly than its peers
 //   in use + write > 2 × quota   delay the write for seconds, then reject it
 //
-// Old revisions within the period set by --auto-compaction-retention must not be compacted. With
-// that flag, a delayed write is allowed to exceed the quota only while a compaction is running.
-//
 // Without auto-maintenance, the quota is compared with the file size, as in etcd.
 
 import { Column } from "../../state/accounting/prefix-tree.ts";
@@ -38,20 +35,18 @@ const MIN_RECLAIMABLE_HISTORY_RATIO = 0.05;
 interface QuotaAdmissionDeps {
   readonly state: State;
   readonly backend: Backend;
-  readonly options: Pick<MemberOptions, "autoMaintenance" | "autoCompaction">;
+  readonly options: Pick<MemberOptions, "autoMaintenance">;
 }
 
 export class QuotaAdmission {
   readonly #state: State;
   readonly #backend: Backend;
   readonly #hasAutoMaintenance: boolean;
-  readonly #hasRetention: boolean;
 
   constructor({ state, backend, options }: QuotaAdmissionDeps) {
     this.#state = state;
     this.#backend = backend;
     this.#hasAutoMaintenance = options.autoMaintenance === "on";
-    this.#hasRetention = options.autoCompaction !== undefined;
   }
 
   /** The bytes in use in the database, plus pending writes. */
@@ -64,14 +59,13 @@ export class QuotaAdmission {
    * `bytes` to the database. Without auto-maintenance, requests never wait.
    */
   canPropose(bytes: number, waitedMs: number): boolean {
-    const { quota, mvcc, alarms, compaction } = this.#state;
+    const { quota, mvcc, alarms } = this.#state;
     const { quotaBytes } = quota;
     const neededBytes = this.usedBytes + bytes;
     if (!this.#hasAutoMaintenance || neededBytes < quotaBytes) return true;
     // Waiting is pointless while the alarm is active, because the put is rejected at apply time.
     if (alarms.isActive(AlarmType.NOSPACE)) return true;
     if (waitedMs < MAX_COMPACTION_WAIT_MS) return false;
-    if (this.#hasRetention && compaction.current === undefined) return false;
     const historyBytes = mvcc.spaceUsage.total(Column.HistoryBytes);
     // Pinned pages are unused, but cannot be reused until the readers of older states finish.
     return (

@@ -540,9 +540,8 @@ export class Health {
   }
 
   /**
-   * Evaluates the usage of the backend quota. With auto-maintenance and without etcd's retention
-   * flags, old revisions are compacted before the quota fills, so only the current version of each
-   * key counts as used.
+   * Evaluates the usage of the backend quota. With auto-maintenance, old revisions are compacted
+   * before the quota fills, so only the current version of each key counts as used.
    */
   #backendQuota(): Resource {
     const { usage, state } = this.#deps;
@@ -562,8 +561,7 @@ export class Health {
   }
 
   get #compactsAllHistory(): boolean {
-    const { autoMaintenance, autoCompaction } = this.#deps.options;
-    return autoMaintenance === "on" && autoCompaction === undefined;
+    return this.#deps.options.autoMaintenance === "on";
   }
 
   /** Estimates the size of the database after a full compaction and a defragmentation. */

@@ -149,6 +149,7 @@ const MEMBER_REPORT: Rules<MemberReport> = {
   unverifiedCopies: "public",
   evictedDataPaths: (paths) => paths.map((path) => basename(path)),
   compactionDebt: "public",
+  retentionCutShort: "public",
   writeSlowdownPercent: "public",
   neededWalIndex: "public",
   repeatedSnapshotsTo: "public",

@@ -38,6 +38,7 @@ const full: Omit<PolicyInputs, keyof TrackedInputs> = {
   windowRevision: 100,
   historyRecords: 90,
   maxHistoryRecords: Number.POSITIVE_INFINITY,
+  isMemoryExhausted: false,
   writtenBytesPerMs: 0,
   lastMinuteBytes: 0,
   watchedRevision: Number.POSITIVE_INFINITY,

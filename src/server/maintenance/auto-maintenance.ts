@@ -4,7 +4,7 @@
 // - retention.ts: etcd's retention flags. These compactions follow etcd's schedule and print etcd's
 //   log lines, in every --auto-maintenance mode, because the operator asked for them explicitly.
 // - policy.ts: compaction, defragmentation and disarming NOSPACE, based on space and memory. It may
-//   compact ahead of the retention schedule, but never a revision that the flags retain.
+//   compact ahead of the retention schedule, and cuts the retention short if it does not fit.
 //
 // Actions from policy.ts run one at a time, except that a compaction may overlap with a
 // defragmentation. Each action is logged, recorded as an event and counted.
@@ -134,6 +134,8 @@ export class AutoMaintenance {
   /** The estimated duration of a compaction; 0 until one has been measured. */
   #compactionMs = 0;
   readonly #retention: Retention | undefined;
+  /** The revision of the last compaction that this process ran because of policy.ts. */
+  #compactedRevision = 0;
 
   constructor(deps: AutoMaintenanceDeps) {
     const { autoCompaction, clock } = deps;
@@ -149,6 +151,19 @@ export class AutoMaintenance {
     return this.#running.size > 0;
   }
 
+  /**
+   * True while history that --auto-compaction-retention would keep is missing, because this process
+   * has compacted it as the leader. Compactions that clients request do not count.
+   */
+  get isRetentionCutShort(): boolean {
+    return this.#compactedRevision > this.#retainedRevision;
+  }
+
+  get #retainedRevision(): number {
+    const { currentRevision } = this.#deps.state.mvcc;
+    return this.#retention?.oldestRetained(currentRevision) ?? Number.POSITIVE_INFINITY;
+  }
+
   start(): void {
     if (this.#retention === undefined) return;
     this.#deps.tasks.spawn("auto-compaction", this.#compactForRetention(this.#retention));
@@ -160,10 +175,8 @@ export class AutoMaintenance {
   }
 
   policyInputs(): PolicyInputs {
-    const { currentRevision } = this.#deps.state.mvcc;
     return this.#deps.policyInputs({
-      retainedRevision:
-        this.#retention?.oldestRetained(currentRevision) ?? Number.POSITIVE_INFINITY,
+      retainedRevision: this.#retainedRevision,
       compactionMs: this.#compactionMs,
       isCompactionBlocked: this.#isBackingOff("compact"),
       isUrgentCompactionBlocked: this.#isBackingOff(URGENT_BACKOFF_KEY),
@@ -297,6 +310,7 @@ export class AutoMaintenance {
       );
     }
     const job = yield* this.#proposeCompaction({ revision, autoMaintenance: true });
+    this.#compactedRevision = revision;
     if (job === null) return;
     yield* waitFor((resume) => job.whenDone(resume));
     yield* waitFor((resume) => backend.commit(resume));
@@ -353,7 +367,8 @@ export class AutoMaintenance {
         : {}),
       took: `${Math.round(tookMs)}ms`,
     };
-    if (result === "done") log.info("auto-maintenance", fields);
+    const cutsRetention = action === "compact" && this.isRetentionCutShort;
+    if (result === "done" && !cutsRetention) log.info("auto-maintenance", fields);
     else log.warn("auto-maintenance", fields);
   }
 }

@@ -1,7 +1,13 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
-import { CRITICAL_WATERMARK, type Decision, decide, type PolicyInputs } from "./policy.ts";
+import {
+  CRITICAL_WATERMARK,
+  type Decision,
+  decide,
+  type PolicyInputs,
+  RETENTION_WATERMARK,
+} from "./policy.ts";
 
 const MB = 1 << 20;
 const idle: PolicyInputs = {
@@ -15,6 +21,7 @@ const idle: PolicyInputs = {
   recordCount: 10_000,
   historyRecords: 8_000,
   maxHistoryRecords: Number.POSITIVE_INFINITY,
+  isMemoryExhausted: false,
   compactionMs: 0,
   currentRevision: 10_000,
   compactRevision: -1,
@@ -47,6 +54,11 @@ const at96: Partial<PolicyInputs> = {
   fileBytes: 97 * MB,
   inUseBytes: 96 * MB,
   historyBytes: 84 * MB,
+};
+const at98: Partial<PolicyInputs> = {
+  fileBytes: 99 * MB,
+  inUseBytes: 98 * MB,
+  historyBytes: 80 * MB,
 };
 const bloated: Partial<PolicyInputs> = { fileBytes: 40 * MB, inUseBytes: 11 * MB };
 const noSpace = { isNoSpace: true, isNoSpaceLocal: true };
@@ -216,6 +228,47 @@ const rows: readonly (readonly [string, Partial<PolicyInputs>, Partial<Decision>
     { ...at96, retainedRevision: 20 },
     { revision: 20 },
   ],
+  [
+    "retention: kept while it fits, even in a burst",
+    { ...at96, retainedRevision: 0, writtenBytesPerMs: MB },
+    { action: "warn" },
+  ],
+  [
+    "retention: cut by 13 of 80 MB when it no longer fits",
+    { ...at98, retainedRevision: 20 },
+    { revision: 1625, isUrgent: true },
+  ],
+  [
+    "retention: kept if older history frees enough",
+    { ...at98, retainedRevision: 700 },
+    { revision: 700 },
+  ],
+  [
+    "retention: cut to disarm NOSPACE",
+    { ...at96, ...noSpace, retainedRevision: 0 },
+    { action: "compact" },
+  ],
+  [
+    "retention: kept if only another member is out of space",
+    { ...at80, isNoSpace: true, retainedRevision: 0 },
+    { action: "warn" },
+  ],
+  [
+    "retention: kept without a quota",
+    {
+      fileBytes: 4000 * MB,
+      inUseBytes: 4000 * MB,
+      historyBytes: 3000 * MB,
+      quotaBytes: Number.POSITIVE_INFINITY,
+      retainedRevision: 0,
+    },
+    { action: "warn" },
+  ],
+  [
+    "retention: cut when memory is exhausted",
+    { ...lowMemory, isMemoryExhausted: true, retainedRevision: 0 },
+    { revision: 3750 },
+  ],
   ["defragments a bloated file", bloated, { action: "defragment" }],
   [
     "does not defragment free pages that writes will refill before the next compaction",
@@ -323,6 +376,7 @@ const inputs: fc.Arbitrary<PolicyInputs> = fc.record({
   oldestReadRevision: fc.oneof(fc.constant(Number.POSITIVE_INFINITY), revision),
   largestPrefixes: fc.constant(() => ""),
   retainedRevision: fc.constantFrom(0, 300, 5000, Number.POSITIVE_INFINITY),
+  isMemoryExhausted: fc.boolean(),
   isLeader: fc.boolean(),
   isNoSpace: fc.boolean(),
   isNoSpaceLocal: fc.boolean(),
@@ -341,7 +395,10 @@ test("for any input, protected history is kept and every action reclaims space",
         const { isUrgent, minRevision } = decision;
         const quota = Math.min(given.quotaBytes, 2048 * MB);
         assert.ok(given.isLeader && !given.isCompacting);
-        assert.ok(decision.revision <= given.retainedRevision);
+        const isFull = given.inUseBytes / given.quotaBytes >= RETENTION_WATERMARK;
+        const isCut = decision.revision > given.retainedRevision;
+        assert.ok(!isCut || isFull || given.isNoSpace || given.isMemoryExhausted);
+        assert.equal(decision.reason.includes("retention short"), isCut);
         const isWatcherSpared = decision.revision <= given.watchedRevision;
         assert.ok(isWatcherSpared || (isUrgent && given.watchedRevision < minRevision));
         const minUsedFraction = given.writtenBytesPerMs === 0 ? CRITICAL_WATERMARK : 0.5;

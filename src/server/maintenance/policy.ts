@@ -17,10 +17,13 @@
 // Below the low watermark, clients can read all history, as with etcd's defaults. Above it, every
 // revision returned in a response stays readable for five minutes, so that a client can fetch the
 // next page of a list, start a watch from a list's revision, or reconnect. History that a watcher
-// has not received is compacted only as a last resort, and history that --auto-compaction-retention
-// covers is never compacted. The five-minute window is shortened in two cases: during a write flood
-// (see `HistoryWindow`), because five minutes of history would not fit in the quota, and when
-// memory is nearly full.
+// has not received is compacted only as a last resort. The five-minute window is shortened in two
+// cases: during a write flood (see `HistoryWindow`), because five minutes of history would not fit
+// in the quota, and when memory is nearly full.
+//
+// History that --auto-compaction-retention covers is kept for as long as it fits. When writes are
+// about to be rejected, its oldest part is compacted, because the operator would have to discard
+// the same history to end the outage.
 
 import { percent } from "../../base/human-size.ts";
 
@@ -33,6 +36,13 @@ const HIGH_WATERMARK = 0.75;
  * use, or earlier at high write rates.
  */
 export const CRITICAL_WATERMARK = 0.95;
+/**
+ * The configured retention is cut short when this fraction of the quota is in use, whatever the
+ * write rate. It is above `CRITICAL_WATERMARK`, so that all other history is compacted first.
+ */
+export const RETENTION_WATERMARK = 0.97;
+/** The usage that cutting the retention short aims for. It is low enough to disarm NOSPACE. */
+const RETENTION_TARGET = 0.85;
 /** The fraction of the quota that an urgent compaction frees; more at high write rates. */
 const URGENT_RECLAIM_RATIO = 0.2;
 /**
@@ -109,6 +119,8 @@ export interface PolicyInputs {
   /** The number of superseded revisions, and the maximum that fits in memory. */
   readonly historyRecords: number;
   readonly maxHistoryRecords: number;
+  /** True while new keys are rejected for lack of memory. */
+  readonly isMemoryExhausted: boolean;
   readonly currentRevision: number;
   /** -1 before the first compaction. */
   readonly compactRevision: number;
@@ -192,8 +204,24 @@ function decideDisarm(inputs: PolicyInputs): Decision {
 }
 
 function decideCompaction(inputs: PolicyInputs): Decision {
-  const forQuota = decideForQuota(inputs);
+  const forQuota = decideRetentionCut(inputs) ?? decideForQuota(inputs);
   return forQuota.action === "compact" ? forQuota : (decideForMemory(inputs) ?? forQuota);
+}
+
+/** Compacts the oldest part of the configured retention if nothing else can prevent NOSPACE. */
+function decideRetentionCut(inputs: PolicyInputs): Decision | undefined {
+  // This does not use `quotaOf`, because any retention fits if there is no quota.
+  const { inUseBytes, quotaBytes, historyBytes, retainedRevision } = inputs;
+  const usage = inUseBytes / quotaBytes;
+  const isFull = usage >= (inputs.isNoSpace ? DISARM_WATERMARK : RETENTION_WATERMARK);
+  if (!isFull || !inputs.isLeader || inputs.isUrgentCompactionBlocked) return undefined;
+  const minGainBytes = MIN_COMPACTION_GAIN * quotaBytes;
+  const minRevision = revisionToReclaim(inputs, minGainBytes);
+  if (historyBytes < minGainBytes || retainedRevision >= minRevision) return undefined;
+  const target = revisionToReclaim(inputs, inUseBytes - RETENTION_TARGET * quotaBytes);
+  const cause = `${percent(usage)} of the quota is in use`;
+  const decision = urgentCompaction(inputs, cause, target, minRevision);
+  return decision.revision > inputs.compactRevision ? decision : undefined;
 }
 
 /** Under memory pressure, compacts history down to half of what fits in memory. */
@@ -202,9 +230,10 @@ function decideForMemory(inputs: PolicyInputs): Decision | undefined {
   const mayCompact = isLeader && !inputs.isUrgentCompactionBlocked;
   if (!mayCompact || historyRecords <= maxHistoryRecords) return undefined;
   const reclaimBytes = historyBytes * (1 - maxHistoryRecords / 2 / historyRecords);
-  const target = Math.min(retainedRevision, revisionToReclaim(inputs, reclaimBytes));
   const minRevision = revisionToReclaim(inputs, reclaimBytes / 2);
-  if (target < minRevision) return undefined;
+  if (retainedRevision < minRevision && !inputs.isMemoryExhausted) return undefined;
+  const maxRevision = Math.max(retainedRevision, minRevision);
+  const target = Math.min(maxRevision, revisionToReclaim(inputs, reclaimBytes));
   const decision = urgentCompaction(inputs, "memory is nearly full", target, minRevision);
   return decision.revision > inputs.compactRevision ? decision : undefined;
 }
@@ -214,7 +243,7 @@ function decideForMemory(inputs: PolicyInputs): Decision | undefined {
  * watcher has not received, unless it would then fall short of `minRevision`.
  */
 function urgentCompaction(
-  { watchedRevision }: PolicyInputs,
+  { watchedRevision, retainedRevision }: PolicyInputs,
   cause: string,
   target: number,
   minRevision: number,
@@ -222,7 +251,8 @@ function urgentCompaction(
   const isWatcherSpared = watchedRevision >= minRevision;
   const revision = isWatcherSpared ? Math.min(target, watchedRevision) : target;
   const what = isWatcherSpared ? "recent history" : "history that a watcher has not received";
-  const reason = `${cause}; compacting ${what}`;
+  const cut = revision > retainedRevision ? ", which cuts --auto-compaction-retention short" : "";
+  const reason = `${cause}; compacting ${what}${cut}`;
   return { action: "compact", reason, revision, minRevision, isUrgent: true };
 }
 
@@ -272,7 +302,7 @@ function decideForQuota(inputs: PolicyInputs): Decision {
     historyBytes >= minGainBytes &&
     retainedRevision < revisionToReclaim(inputs, minGainBytes)
   ) {
-    return warning(`${usageReason}; history is kept by --auto-compaction-retention`);
+    return warning(`${usageReason}; history is kept by --auto-compaction-retention while it fits`);
   }
   if (isHigh && historyBytes >= minGainBytes && watchedRevision < target) {
     return warning(

@@ -56,7 +56,7 @@ interface SchedulerDeps {
   readonly eventLog: Pick<EventLog, "record">;
   readonly usage: Pick<UsageMonitor, "currentSizes">;
   readonly quotaAdmission: Pick<QuotaAdmission, "usedBytes">;
-  readonly memory: Pick<MemoryAdmission, "maxHistoryRecords">;
+  readonly memory: Pick<MemoryAdmission, "maxHistoryRecords" | "isExhausted">;
 }
 
 export class MaintenanceScheduler {
@@ -176,6 +176,7 @@ export class MaintenanceScheduler {
       recordCount: mvcc.spaceUsage.total(Column.Keys) + historyRecords,
       historyRecords,
       maxHistoryRecords: this.#deps.memory.maxHistoryRecords,
+      isMemoryExhausted: this.#deps.memory.isExhausted,
       currentRevision: mvcc.currentRevision,
       compactRevision: mvcc.compactRevision,
       windowRevision: this.#historyWindow.startRevision(sizes.atMs) ?? 0,

@@ -18,7 +18,7 @@ export interface MaintenanceSubsystem {
   readonly compactor: Compactor;
   readonly defragmenter: Defragmenter;
   readonly scheduler: MaintenanceScheduler;
-  report(): Pick<MemberReport, "compactionDebt">;
+  report(): Pick<MemberReport, "compactionDebt" | "retentionCutShort">;
 }
 
 interface MaintenanceSubsystemDeps {
@@ -67,6 +67,9 @@ export function createMaintenance(
     compactor,
     defragmenter,
     scheduler,
-    report: () => ({ compactionDebt: compactor.measureDebt() }),
+    report: () => ({
+      compactionDebt: compactor.measureDebt(),
+      retentionCutShort: scheduler.auto.isRetentionCutShort,
+    }),
   };
 }

@@ -107,18 +107,34 @@ test("periodic retention needs a quota for one period of history, not for two", 
   // A period holds 65% of the quota, and the schedule compacts only once per period.
   const cluster = clusterWithRetention({ mode: "periodic", periodMs: 10_000 });
   overwrite(cluster, 400, 90);
+  assert.ok(!cluster.leader!.maintenance.auto.isRetentionCutShort);
   assert.deepEqual(cluster.failures, []);
 });
 
-test("history within the retention flag is kept even if that raises NOSPACE", () => {
-  const cluster = clusterWithRetention({ mode: "periodic", periodMs: 3600_000 });
-  overwrite(cluster, 600, 0);
-  assert.match(cluster.failures[0]!, /database space exceeded/);
-  assert.ok(cluster.until(() => cluster.running.every(hasAlarm)));
-  const { mvcc, backend } = cluster.leader!;
-  assert.equal(mvcc.compactRevision, -1);
-  assert.ok(backend.sizeInUseBytes < 1.2 * QUOTA_BYTES, `${backend.sizeInUseBytes} bytes in use`);
-});
+for (const setting of [
+  { mode: "periodic", periodMs: 120_000 },
+  { mode: "revision", retention: 300 },
+] as const) {
+  test(`a ${setting.mode} retention that does not fit is cut short instead of raising NOSPACE`, () => {
+    const cluster = clusterWithRetention(setting);
+    const { mvcc, backend, maintenance } = cluster.leader!;
+    overwrite(cluster, 120, 0);
+    assert.ok(backend.sizeInUseBytes + backend.uncommittedBytes > 0.5 * QUOTA_BYTES);
+    assert.equal(mvcc.compactRevision, -1);
+    assert.ok(!maintenance.auto.isRetentionCutShort);
+
+    overwrite(cluster, 480, 0);
+    assert.deepEqual(cluster.failures, []);
+    assert.ok(!cluster.running.some(hasAlarm));
+    const keptCount = mvcc.currentRevision - mvcc.compactRevision;
+    assert.ok(keptCount >= 120, `only ${keptCount} revisions are left`);
+    assert.ok(maintenance.auto.isRetentionCutShort);
+    assert.ok(maintenance.auto.events.some(({ reason }) => reason.includes("retention short")));
+
+    cluster.putMany(cluster.leader!, 300);
+    assert.ok(cluster.world.runUntil(() => !maintenance.auto.isRetentionCutShort, TIMEOUT_MS));
+  });
+}
 
 test("live data stays within the quota even if its records fill pages poorly", () => {
   const cluster = startedCluster(62, 1);
