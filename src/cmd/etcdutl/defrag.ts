@@ -2,6 +2,7 @@ import { Job } from "../../base/job.ts";
 import type { CommandBody } from "../../cli/command.ts";
 import { memberPaths } from "../../storage/data-dir.ts";
 import { Exit } from "../common/exit.ts";
+import { asOwner } from "./as-owner.ts";
 import { requireFlags, type UtlSession } from "./utl-session.ts";
 
 /**
@@ -27,6 +28,9 @@ export const defragCommand: CommandBody<UtlSession> = {
   validate: requireFlags("data-dir"),
   prepare(flags) {
     const dataDir = flags.string("data-dir", "", "data directory of a stopped member");
-    return async (session) => defragment(session, dataDir.value);
+    return async (session) =>
+      asOwner({ dataDir: dataDir.value, walDir: undefined }, (paths) =>
+        defragment(session, paths.dataDir),
+      );
   },
 };

@@ -17,6 +17,7 @@ import { readLog, validSnapshots } from "../../storage/wal/read-log.ts";
 import { decodeInternalRaftRequest } from "../../wire/generated/messages/raft-internal.ts";
 import { isLegacyMetadata } from "../../wire/legacy-request.ts";
 import { badArguments, Exit, parseOrExit } from "../common/exit.ts";
+import { asOwner } from "./as-owner.ts";
 import { requireFlags, type UtlSession } from "./utl-session.ts";
 
 const MIN_VERSION: StorageVersion = { major: 3, minor: 5 };
@@ -177,7 +178,9 @@ export const migrateCommand: CommandBody<UtlSession> = {
     );
     return async (session) => {
       const target = parseTarget(version.value);
-      await migrate(session, dataDir.value, target, { force: force.value });
+      await asOwner({ dataDir: dataDir.value, walDir: undefined }, (paths) =>
+        migrate(session, paths.dataDir, target, { force: force.value }),
+      );
     };
   },
 };

@@ -153,7 +153,9 @@ async function openTarget(session: CtlSession, path: string): Promise<Target> {
   } catch (error) {
     if (!existsSync(tempPath)) throw error;
     tempPath = `${path}.${process.pid}.part`;
-    descriptor = await open(tempPath, "w");
+    // Never write through an existing name, which may be another user's symbolic link.
+    removeQuietly({ remove: unlinkSync }, tempPath);
+    descriptor = await open(tempPath, "wx");
   }
   logInfo(session, "created temporary db file", { path: tempPath });
   return { path, tempPath, descriptor };
