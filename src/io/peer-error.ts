@@ -27,6 +27,8 @@ export type PeerErrorKind =
 
 export class PeerError extends Error {
   readonly kind: PeerErrorKind;
+  /** True if something at the peer's address had accepted the connection. */
+  wasAccepted = false;
 
   constructor(kind: PeerErrorKind, message: string) {
     super(message);

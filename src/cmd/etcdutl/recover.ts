@@ -1,12 +1,9 @@
 // `etcdutl recover`: flags, plan output and confirmation. server/bootstrap/recover.ts has the
 // algorithm.
 
-import { lchownSync, statSync } from "node:fs";
 import { silentLogger } from "../../base/log.ts";
 import { printable } from "../../base/printable.ts";
 import type { CommandBody } from "../../cli/command.ts";
-import type { Disk, File, OpenOptions } from "../../io/io.ts";
-import { NodeDisk } from "../../io/node-disk.ts";
 import { NodeRandom } from "../../io/node-random.ts";
 import { toPromise } from "../../io/task.ts";
 import { PeerTls } from "../../net/peer/peer-tls.ts";
@@ -21,12 +18,13 @@ import {
   type RecoveryOptions,
   type RecoveryPlan,
 } from "../../server/bootstrap/recover.ts";
-import { localRecordsOf, memberPaths } from "../../storage/data-dir.ts";
+import { localRecordsOf } from "../../storage/data-dir.ts";
 import { Records } from "../../storage/local-record-table.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { displayName } from "../../wire/health-report.ts";
 import { confirm } from "../common/confirm.ts";
 import { badArguments, Exit, ExitCode } from "../common/exit.ts";
+import { asOwner } from "./as-owner.ts";
 import { requireFlags, type UtlSession } from "./utl-session.ts";
 
 /** The value that Kubernetes recommends for a restore. It covers 11 days at 1,000 writes/s. */
@@ -50,6 +48,11 @@ member with its usual flags.`,
       DEFAULT_BUMP,
       "amount to add to the revision, which is then marked as compacted (0 does neither)",
     );
+    const ignoreUnknown = flags.boolean(
+      "ignore-unknown-members",
+      false,
+      "continue although another member's peer port accepts connections without identifying itself",
+    );
     const yes = flags.boolean("yes", false, "do not ask for confirmation");
     return async (session, args) => {
       if (args.length > 0) throw badArguments("recover command accepts no arguments");
@@ -58,15 +61,21 @@ member with its usual flags.`,
         dataDir: dataDir.value,
         walDir: walDir.value === "" ? undefined : walDir.value,
         bumpRevision: Number(bump.value),
+        ignoresUnknown: ignoreUnknown.value,
+        isConfirmed: yes.value,
       };
-      await recover(session, options, yes.value);
+      await asOwner(options, (paths) => recover(session, { ...options, ...paths }));
     };
   },
 };
 
-async function recover(session: UtlSession, options: RecoveryOptions, yes: boolean): Promise<void> {
-  const { console, clock } = session.deps;
-  const disk = diskFor(session, memberPaths(options).member);
+interface CommandOptions extends RecoveryOptions {
+  readonly ignoresUnknown: boolean;
+  readonly isConfirmed: boolean;
+}
+
+async function recover(session: UtlSession, options: CommandOptions): Promise<void> {
+  const { console, clock, disk } = session.deps;
   const recovery = new Recovery({ disk, clock, random: new NodeRandom() }, options);
   try {
     const plan = await recovery.plan();
@@ -74,10 +83,10 @@ async function recover(session: UtlSession, options: RecoveryOptions, yes: boole
     else {
       const probed = await probe(session, options, plan);
       console.err(membersText(probed));
-      const obstacle = findObstacle(plan, probed);
+      const obstacle = findObstacle(plan, probed, options);
       if (obstacle !== undefined) throw new Exit(ExitCode.Error, obstacle);
       console.err(planText(plan));
-      if (!yes) await confirm(console);
+      if (!options.isConfirmed) await confirm(console);
     }
     await recovery.run();
     const name = printable(displayName(plan.self));
@@ -146,6 +155,7 @@ function planText(plan: RecoveryPlan): string {
     self.isLearner
       ? `${name} is a learner, so it can lack acknowledged writes even if it was connected.`
       : `${name} can lack the last acknowledged writes, and all since it was last connected.`,
+    ...plan.doubts.map(printable),
     "Users are kept, and leases restart with their full TTL.",
     ...alarms.map(({ alarm }) =>
       alarm === AlarmType.CORRUPT
@@ -155,39 +165,4 @@ function planText(plan: RecoveryPlan): string {
     "Members that this host cannot reach may still be serving clients. Continue only if they are fenced.",
   ];
   return `${lines.join("\n")}\n`;
-}
-
-/** If root runs the command, the member's user must still be able to open the new files. */
-function diskFor({ deps }: UtlSession, memberDirectory: string): Disk {
-  if (process.geteuid?.() !== 0) return deps.disk;
-  const owner = statSync(memberDirectory, { throwIfNoEntry: false });
-  return owner === undefined || owner.uid === 0 ? deps.disk : new OwnedDisk(owner.uid, owner.gid);
-}
-
-/** Sets the owner of each file as it is created, so that an interruption leaves none to root. */
-class OwnedDisk extends NodeDisk {
-  readonly #uid: number;
-  readonly #gid: number;
-
-  constructor(uid: number, gid: number) {
-    super();
-    this.#uid = uid;
-    this.#gid = gid;
-  }
-
-  override open(path: string, options: OpenOptions): File {
-    const file = super.open(path, options);
-    try {
-      if (options.mode === "create") lchownSync(path, this.#uid, this.#gid);
-      return file;
-    } catch (error) {
-      file.close();
-      throw error;
-    }
-  }
-
-  override makeDirectory(path: string): void {
-    super.makeDirectory(path);
-    lchownSync(path, this.#uid, this.#gid);
-  }
 }

@@ -62,25 +62,29 @@ export class HttpClient implements DialOptions {
 
   /** Calls `done` once. Returns a function that cancels the call without calling `done`. */
   call(call: HttpCall, done: (response: PeerResponse | PeerError) => void): () => void {
-    let abort: (() => void) | undefined;
+    let connection: HttpConnection | undefined;
     let leaveQueue: (() => void) | undefined;
     let isDone = false;
     const cancel = (): void => {
       isDone = true;
       clearTimeout(timer);
       leaveQueue?.();
-      abort?.();
+      connection?.close();
     };
     const finish = (response: PeerResponse | PeerError): void => {
       if (isDone) return;
       cancel();
       done(response);
     };
-    const timer = setTimeout(() => finish(new PeerError("timeout", "i/o timeout")), call.timeoutMs);
+    const timer = setTimeout(() => {
+      const error = new PeerError("timeout", "i/o timeout");
+      error.wasAccepted = connection?.wasAccepted ?? false;
+      finish(error);
+    }, call.timeoutMs);
     const send = (canRetry: boolean): void => {
       try {
-        abort = this.#send(call, (response, wasStale) => {
-          abort = undefined;
+        connection = this.#send(call, (response, wasStale) => {
+          connection = undefined;
           if (wasStale && canRetry) send(/* canRetry */ false);
           else finish(response);
         });
@@ -110,13 +114,13 @@ export class HttpClient implements DialOptions {
   }
 
   /**
-   * Makes one attempt, and returns a function that aborts it.
+   * Makes one attempt, which closing the returned connection aborts.
    * @throws PeerError if the request cannot be sent
    */
   #send(
     call: HttpCall,
     done: (response: PeerResponse | PeerError, wasStale: boolean) => void,
-  ): () => void {
+  ): HttpConnection {
     // A request that was queued or is being retried would otherwise reopen the pool.
     if (this.#isClosed) throw new PeerError("local", "use of closed network connection");
     const { url, body = NO_BODY } = call;
@@ -138,7 +142,7 @@ export class HttpClient implements DialOptions {
       else connection.close();
       done(response, response instanceof PeerError && connection.wasStale);
     });
-    return () => connection.close();
+    return connection;
   }
 
   #connect(url: string, pool: Pool): HttpConnection {

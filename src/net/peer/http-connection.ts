@@ -55,6 +55,8 @@ function headerLine(name: string, value: string): string {
 export class HttpConnection implements HttpReaderHooks {
   /** The caller may write the rest of a request's body to it, and set its timeout. */
   readonly socket: Socket;
+  /** True once the peer has accepted the connection, even if the TLS handshake then fails. */
+  wasAccepted = false;
   readonly #reader = new HttpReader(this);
   /** Undefined between two requests. */
   #done: Done | undefined;
@@ -80,6 +82,7 @@ export class HttpConnection implements HttpReaderHooks {
       // The bytes are copied, because the response's body is a view of them.
       onData: (bytes) => this.#receive(Buffer.from(bytes)),
     });
+    this.socket.on("connect", () => (this.wasAccepted = true));
     this.socket.on("end", () => this.#onClosed());
     this.socket.on("close", () => this.#onClosed());
     this.socket.on("error", (error) => this.#fail(peerErrorOf(error, address)));
@@ -186,6 +189,7 @@ export class HttpConnection implements HttpReaderHooks {
   #fail(error: PeerError): void {
     const done = this.#done;
     this.close();
+    error.wasAccepted ||= this.wasAccepted;
     done?.(error);
   }
 }

@@ -25,7 +25,10 @@ const SYSTEM_ERROR_CODE = /^E(AI_)?[A-Z]+$/;
 
 /** Converts the error of a connection to `address`. */
 export function peerErrorOf(error: SocketError, address: PeerAddress): PeerError {
-  return new PeerError(kindOf(error, address), networkErrorText(error, address.text));
+  const converted = new PeerError(kindOf(error, address), networkErrorText(error, address.text));
+  // A quick reset can arrive before the "connect" event. A closed port gives ECONNREFUSED.
+  converted.wasAccepted = error.code === "ECONNRESET";
+  return converted;
 }
 
 function kindOf({ code = "" }: SocketError, { isSecure }: PeerAddress): PeerErrorKind {

@@ -43,6 +43,7 @@ import {
   type JoinRequest,
   type JoinResult,
   JoinStatus,
+  NO_DATA_TEXT,
   type PeerState,
   PROBE_TIMEOUT_MS,
 } from "./protocol.ts";
@@ -144,9 +145,10 @@ export class Joiner {
   *run(): Task<JoinDecision> {
     const { io } = this.#deps;
     io.network.serveRequests((request, respond) => {
-      if (this.#isDecided || !request.path.startsWith(JOIN_PREFIX) || this.#isDirectoryReplaced) {
+      if (this.#isDecided || this.#isDirectoryReplaced) {
         respond(textResponse(503, "the member is starting"));
-      } else this.#channel.receive(request, respond, (join, done) => done(this.#handle(join)));
+      } else if (!request.path.startsWith(JOIN_PREFIX)) respond(textResponse(503, NO_DATA_TEXT));
+      else this.#channel.receive(request, respond, (join, done) => done(this.#handle(join)));
     });
     try {
       for (;;) {

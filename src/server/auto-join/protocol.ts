@@ -52,6 +52,9 @@ export const JoinStatus = {
   Removed: 410,
 } as const;
 
+/** How a member that is waiting to join responds to etcd's peer requests. */
+export const NO_DATA_TEXT = "the member is starting without data";
+
 const SIGNATURE_HEADER = "quorate-join-signature";
 const STATE_HEADER = "quorate-join-state";
 const CLUSTER_ID_HEADER = "x-etcd-cluster-id";

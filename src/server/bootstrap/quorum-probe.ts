@@ -6,6 +6,7 @@ import { PeerError } from "../../io/peer-error.ts";
 import { all, attempt, type Task } from "../../io/task.ts";
 import { quorumOf } from "../../raft/quorum.ts";
 import { idText, type MemberRecord } from "../../state/members.ts";
+import { NO_DATA_TEXT } from "../auto-join/protocol.ts";
 import { errorTextOf, queryPeer } from "../peer-http.ts";
 import type { RecoveryPlan } from "./recover.ts";
 
@@ -17,8 +18,8 @@ const READ_TIMEOUT_MS = 5000;
 /**
  *   quorum        it has just served a linearizable read
  *   no quorum     it is running, but did not serve that read
- *   unknown       something accepts connections at its URL, but the TLS handshake fails
- *   unavailable   it is unreachable, or its URL is served by something without this cluster's data
+ *   unknown       something accepts connections at its URL, and has not shown what it is
+ *   unavailable   it is unreachable, or has responded that it lacks this cluster's data
  */
 export interface ProbedMember {
   readonly member: MemberRecord;
@@ -41,14 +42,21 @@ function* probeMember(
   clusterId: bigint,
   member: MemberRecord,
 ): Task<ProbedMember> {
+  let signOfLife: Error | undefined;
   const read = (response: PeerResponse): void => {
-    if (response.status !== 200) throw new Error(errorTextOf(response));
-    const isOurs = response.headers["x-etcd-cluster-id"] === idText(clusterId);
-    if (!isOurs) throw new Error("cluster ID mismatch");
+    const id = response.headers["x-etcd-cluster-id"];
+    // A member reports 0 until it knows its cluster.
+    if (id !== undefined && id !== "0" && id !== idText(clusterId)) {
+      throw new Error("cluster ID mismatch");
+    }
+    if (response.status === 200 && id === idText(clusterId)) return;
+    const error = new Error(errorTextOf(response));
+    if (error.message !== NO_DATA_TEXT) signOfLife = error;
+    throw error;
   };
-  let tlsError: Error | undefined;
   const onFailure = (_: string, error: Error): void => {
-    if (error instanceof PeerError && error.kind === "tls") tlsError = error;
+    if (!(error instanceof PeerError)) return;
+    if (error.wasAccepted || error.kind === "tls") signOfLife = error;
   };
   const get = (path: string, timeoutMs: number) => {
     const request = { method: "GET", path, timeoutMs } as const;
@@ -56,8 +64,8 @@ function* probeMember(
   };
   const failure = yield* get("/members", CONNECT_TIMEOUT_MS);
   if (failure instanceof Error) {
-    const state = tlsError === undefined ? "unavailable" : "unknown";
-    return { member, state, error: (tlsError ?? failure).message };
+    const state = signOfLife === undefined ? "unavailable" : "unknown";
+    return { member, state, error: (signOfLife ?? failure).message };
   }
   // The handler of this path begins with a linearizable read.
   const result = yield* get("/downgrade/enabled", READ_TIMEOUT_MS);
@@ -68,16 +76,16 @@ function* probeMember(
 export function findObstacle(
   { self, others, isOnlyVoter }: OldCluster,
   probed: readonly ProbedMember[],
+  { ignoresUnknown = false }: { readonly ignoresUnknown?: boolean } = {},
 ): string | undefined {
   if (isOnlyVoter) return "this member is the only voter, so it needs no recovery; start it again";
   if (probed.some(({ state }) => state === "quorum")) {
     return "the cluster has a working quorum; start this member again, or fence the others first";
   }
   const quorum = quorumOf([self, ...others].filter(({ isLearner }) => !isLearner).length);
-  const countVoters = (wanted: ProbedMember["state"]): number =>
-    probed.filter(({ member, state }) => !member.isLearner && state === wanted).length;
-  const running = countVoters("no quorum");
-  const unknown = countVoters("unknown");
+  const running = probed.filter(
+    ({ member, state }) => !member.isLearner && state === "no quorum",
+  ).length;
   const own = self.isLearner ? 0 : 1;
   if (running > 0 && own + running >= quorum) {
     return (
@@ -85,10 +93,12 @@ export function findObstacle(
       'again and see "etcdctl runbook no-leader", or fence the others first'
     );
   }
-  if (unknown > 0 && own + running + unknown >= quorum) {
+  // One is enough, because it may have a quorum with members that this host cannot reach.
+  if (!ignoresUnknown && probed.some(({ state }) => state === "unknown")) {
     return (
-      "cannot tell whether the cluster has a quorum, because the TLS handshake with running " +
-      "members fails; repair the certificates, or fence those members first"
+      "cannot tell whether the cluster has a quorum, because a member's peer port accepts " +
+      "connections, but not this member's requests; check the peer certificates, or fence that " +
+      "member. If only a proxy is listening there, pass --ignore-unknown-members"
     );
   }
   return undefined;

@@ -24,12 +24,15 @@ import { copyBackup } from "../../storage/backup/backup.ts";
 import { startAtRevision } from "../../storage/backup/restore.ts";
 import { type DataDirOptions, localRecordsOf, memberPaths } from "../../storage/data-dir.ts";
 import { checkDiskSpace } from "../../storage/disk-space.ts";
+import { Records } from "../../storage/local-record-table.ts";
+import type { LocalRecords } from "../../storage/local-records.ts";
 import { snapshotDbFileName, writeSnapshot } from "../../storage/snapshot/snapshots.ts";
 import type { V2Membership } from "../../storage/snapshot/v2-store.ts";
 import { readLog, validSnapshots, type WalSnapshot } from "../../storage/wal/read-log.ts";
 import { hasWal } from "../../storage/wal/segment.ts";
 import { Wal } from "../../storage/wal/wal.ts";
 import { type AlarmMember, AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
+import { displayName } from "../../wire/health-report.ts";
 import { EvictedData } from "../auto-join/evicted-data.ts";
 import { replayEntry } from "../backup/replayer.ts";
 import { recordForcedIncarnation } from "../cluster/incarnation.ts";
@@ -66,6 +69,8 @@ export interface RecoveryPlan {
   readonly revision: number;
   readonly newRevision: number;
   readonly alarms: readonly AlarmMember[];
+  /** The member's own reasons to distrust its data, as sentences. */
+  readonly doubts: readonly string[];
   readonly oldDataPath: string;
   /** True if an earlier run has passed the commit point, and the member has not run since. */
   readonly isRepeat: boolean;
@@ -188,6 +193,7 @@ export class Recovery {
       newRevision,
       // The recovered member disarms the alarms of the members that it has removed.
       alarms: alarms.list(AlarmType.NONE).filter(({ memberID }) => !members.isRemoved(memberID)),
+      doubts: findDoubts(localRecordsOf(this.#deps.disk, this.#options), memberId, oldMembers),
       oldDataPath: oldDataPath(this.#options, oldTerm, lastKeptIndex),
       isRepeat,
     };
@@ -268,6 +274,25 @@ export class Recovery {
     this.#overlay.closeOverlaidFiles();
     this.#lock?.close();
   }
+}
+
+function findDoubts(
+  records: LocalRecords,
+  selfId: bigint,
+  members: readonly MemberRecord[],
+): string[] {
+  const { copies = [], disputes = [], isLost = false } = records.read(Records.provenance) ?? {};
+  const doubts = members
+    .filter((member) => disputes.some(([id]) => id === member.id))
+    .map((member) => `Its data has differed from ${displayName(member)}'s, and may be wrong.`);
+  if (isLost) doubts.push("It has lost the record of whether other members dispute its data.");
+  else if (copies.some(([id]) => id === selfId)) {
+    doubts.push("Its database is a copy of another member's, which no comparison has verified.");
+  }
+  if (records.read(Records.evicted)?.memberId === selfId) {
+    doubts.push("It was evicted, so the cluster has continued without it.");
+  }
+  return doubts;
 }
 
 function confStateOf(voter: bigint) {

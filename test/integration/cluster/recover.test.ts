@@ -2,13 +2,17 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { readdirSync, rmSync, writeFileSync } from "node:fs";
+import { readdirSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { bytes, text } from "../../../src/client/rpc/bytes.ts";
+import { NodeDisk } from "../../../src/io/node-disk.ts";
+import { localRecordsOf } from "../../../src/storage/data-dir.ts";
+import { Records } from "../../../src/storage/local-record-table.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { CertificateAuthority } from "../../support/net/authority.ts";
 import { ProcessCluster } from "../../support/process-cluster.ts";
+import { programPath } from "../../support/programs.ts";
 import { runRecoverCommand } from "../../support/recover-command.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { until } from "../../support/until.ts";
@@ -46,13 +50,28 @@ test("recover checks for a quorum with the member's certificates, asks, and keep
   await assertRefused(/stop the member first/, "--yes");
   await standby.stop("SIGTERM");
   await assertRefused(/m1 \(voter\) is running and has a quorum/, "--yes");
+  // The other member closes the connection without a TLS alert.
+  const foreign = new CertificateAuthority(root, "other").issue("foreign");
+  const records = localRecordsOf(new NodeDisk(), { dataDir, walDir: undefined });
+  const { certFile, keyFile } = foreign;
+  records.write(Records.peerTls, { ...records.read(Records.peerTls)!, certFile, keyFile });
+  await assertRefused(/cannot tell whether the cluster has a quorum/, "--yes");
+  await assertRefused(/confirmation required/, "--ignore-unknown-members");
   rmSync(`${dataDir}/member/quorate-peer-tls`);
   await assertRefused(/cannot tell whether the cluster has a quorum/, "--yes");
   await main.stop("SIGKILL");
   await assertRefused(/Writes after revision 2 are lost.*confirmation required/s);
 
   const isRoot = process.getuid!() === 0;
-  if (isRoot) execFileSync("chown", ["-R", `${NOBODY}:${NOBODY}`, dataDir]);
+  if (isRoot) {
+    const link = `${dataDir}/member/notes`;
+    writeFileSync(join(root, "secret"), "only for root", { mode: 0o600 });
+    symlinkSync(join(root, "secret"), link);
+    execFileSync("chown", ["-hR", `${NOBODY}:${NOBODY}`, dataDir]);
+    await assertRefused(/notes: permission denied.*chown/s, "--yes");
+    rmSync(link);
+    execFileSync(programPath("etcdutl"), ["defrag", "--data-dir", dataDir], { stdio: "pipe" });
+  }
   for (const note of [/^Plan:/m, /already been recovered/]) {
     const { output } = await runRecoverCommand(dataDir, "--yes");
     assert.match(output, note);

@@ -5,6 +5,8 @@ import { PeerError } from "../../../src/io/peer-error.ts";
 import { finish } from "../../../src/io/task.ts";
 import { findObstacle, probeMembers } from "../../../src/server/bootstrap/quorum-probe.ts";
 import type { Member } from "../../../src/server/member/member.ts";
+import { localRecordsOf } from "../../../src/storage/data-dir.ts";
+import { Records } from "../../../src/storage/local-record-table.ts";
 import { NO_SNAPSHOT } from "../../../src/storage/wal/read-log.ts";
 import { Wal } from "../../../src/storage/wal/wal.ts";
 import { EntryType } from "../../../src/wire/generated/messages/raft.ts";
@@ -186,6 +188,17 @@ test("the only voter needs no recovery, unless the other's removal is not commit
   startAlone(cluster, 1);
   cluster.stop(1);
   assert.match(findObstacle(await runRecover(cluster, 1), []) ?? "none", /is the only voter/);
+});
+
+test("the plan says that the member's data is disputed", async () => {
+  const cluster = TestCluster.started({ size: 2 });
+  const { id: memberId, clusterId } = cluster.member(1);
+  const disputes = [[cluster.member(2).id, 1]] as const;
+  for (const at of [1, 2]) cluster.kill(at);
+  const records = localRecordsOf(cluster.diskOf(1), cluster.optionsOf(1));
+  records.attach({ clusterId, memberId, lastIndex: 99, durableIndex: () => 1 }, silentLogger);
+  records.write(Records.provenance, { copies: [[memberId, 1]], disputes, isLost: false });
+  assert.match((await runRecover(cluster, 1)).doubts.join(), /differed from m2's.*is a copy/);
 });
 
 test("a running member, an empty directory and a learner without data are rejected", async () => {
