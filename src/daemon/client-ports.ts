@@ -138,6 +138,7 @@ export class ClientPorts {
   /** Starts the client servers. Set by `open`, and cleared once it has been called. */
   #startServers: ((admitsOnly?: RegExp) => void) | undefined;
   #statusTimer: Timer | undefined;
+  #isSuspended = false;
   #status: MemberStatus | undefined;
   #lockouts: Lockouts | undefined;
   #applications: Applications | undefined;
@@ -246,12 +247,20 @@ export class ClientPorts {
   }
 
   serve(): void {
+    if (this.#isSuspended) return;
     this.#status!.isJoining = false;
     // The data directory of a new member did not exist yet when it was first measured.
     this.#disks.poll();
     this.#startServers?.();
     for (const server of this.#servers) server.admitAll();
     this.#logTraffic();
+  }
+
+  /** Undoes `serve`: disconnects the clients, and serves only status requests from now on. */
+  suspend(): void {
+    this.#isSuspended = true;
+    this.#status!.isJoining = true;
+    for (const server of this.#servers) server.startShedding(STATUS_REQUEST_PATTERN);
   }
 
   /** Measures the process and its host for the health report. */

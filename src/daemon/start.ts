@@ -176,6 +176,7 @@ export class RunningMember {
       },
       onReady: () => this.#settleStartup(),
       onRestart: host.restart && (() => void this.stop().then(host.restart)),
+      onSuspended: () => this.#clientPorts.suspend(),
       onRemoved: () => {
         // Removal is not an error, so the supervisor should not restart the member.
         void this.stop().then(host.onRemoved);

@@ -174,6 +174,15 @@ export class Raft {
     resign(this.#core, successor);
   }
 
+  /**
+   * Becomes a follower without a leader. Unless a new term begins, this member waits `delayTicks`
+   * longer than usual before it campaigns, so that another voter can win with a shorter log.
+   */
+  stepDown(delayTicks = 0): void {
+    becomeFollower(this.#core, this.#core.term, /* lead */ 0n);
+    this.#core.randomizedElectionTicks += delayTicks;
+  }
+
   /** Reports that the transport could not deliver a message to `id`. */
   reportUnreachable(id: bigint): void {
     const member = this.#core.tracker.get(id);

@@ -88,7 +88,7 @@ export class SimLink {
     clock.after(isReset ? 1 : fabric.random.between(low, high), () => {
       this.#isCheckScheduled = false;
       if (this.#isRemovedByPeer) {
-        this.network.handlers?.onRemoved();
+        this.network.reportRemoval();
         return;
       }
       if (this.#isReachable) this.activeSinceMs ??= clock.monotonicMs();

@@ -25,6 +25,7 @@ import {
   type Message,
   MessageType,
 } from "../../src/wire/generated/messages/raft.ts";
+import { Violation } from "./cluster/violation.ts";
 import type { Schedule, SimClock } from "./sim-clock.ts";
 import { SimLink } from "./sim-link.ts";
 import type { SimRandom } from "./sim-random.ts";
@@ -246,6 +247,7 @@ export class SimNetwork implements Network, RequestNetwork {
   readonly #links = new Map<bigint, SimLink>();
   readonly #transfers = new Set<SnapshotTransfer>();
   handlers: PeerHandlers | undefined;
+  #isRemovalReported = false;
   /** Handles peer requests. Set by `serveRequests` or `listen`, and cleared by `close` or `die`. */
   #handleRequest: PeerHandlers["onRequest"] | undefined;
 
@@ -257,6 +259,7 @@ export class SimNetwork implements Network, RequestNetwork {
 
   listen(handlers: PeerHandlers): void {
     this.handlers = handlers;
+    this.#isRemovalReported = false;
     this.serveRequests((request, respond) => handlers.onRequest(request, respond));
     this.fabric.onListenersChanged();
   }
@@ -286,6 +289,10 @@ export class SimNetwork implements Network, RequestNetwork {
   send(messages: readonly Message[]): void {
     // A killed process may still be unwinding its current event.
     if (!this.clock.isAlive) return;
+    if (this.#isRemovalReported && messages.length > 0) {
+      const rule = "a member that was told of its removal leaves Raft";
+      this.fabric.schedule.fail(new Violation(rule, `m${this.machine} has sent a message`));
+    }
     for (const message of messages) {
       this.fabric.onSent?.(message);
       const link = this.#links.get(message.to);
@@ -376,6 +383,11 @@ export class SimNetwork implements Network, RequestNetwork {
     for (const transfer of [...this.#transfers]) transfer.senderDied();
   }
 
+  reportRemoval(): void {
+    this.#isRemovalReported = true;
+    this.handlers?.onRemoved();
+  }
+
   refreshLinks(): void {
     for (const link of this.#links.values()) link.refresh();
   }
@@ -415,7 +427,7 @@ export class SimNetwork implements Network, RequestNetwork {
     const { fabric, machine } = this;
     fabric.schedule.after(fabric.delayMs(machine, sender.machine), () => {
       if (!fabric.canReach(machine, sender.machine)) return;
-      sender.clock.whenAwake(() => sender.handlers?.onRemoved());
+      sender.clock.whenAwake(() => sender.reportRemoval());
     });
   }
 }

@@ -1,12 +1,11 @@
 // Brings back a member that auto-join has evicted although it still had its data. That happens if
 // the member started once before its volume was mounted, or was down for too long as a learner.
 //
-// While this member has no leader, or after it was told that it has been removed, it asks its peers
-// for its standing in the cluster:
+// A member that learns of its removal stops first: it leaves Raft (replication/peers.ts) and drops
+// its clients. From then on, and while it has no leader, it asks its peers for its standing:
 //
 //   evicted by auto-join     mark the data to be set aside, and restart as an empty member
 //   removed by an operator   stop permanently, as etcd does
-//   removed by a recovery    stop permanently, although the old cluster still lists this member
 //   unknown                  keep the data, and ask again
 //
 // A peer reports an eviction only if it has this member's cluster ID and has just confirmed a
@@ -48,6 +47,7 @@ interface EvictionMonitorDeps {
   /** Returns true if the log has not grown since this member was restored from a backup. */
   readonly isJustRestored: () => boolean;
   readonly restart: () => void;
+  readonly suspendClients: () => void;
   readonly stopPermanently: () => void;
 }
 
@@ -70,9 +70,10 @@ export class EvictionMonitor {
 
   /** Called when this member has applied its own removal, or a peer has reported it. */
   onRemoved(): void {
-    const { members, memberId, stopPermanently } = this.#deps;
+    const { members, memberId, suspendClients, stopPermanently } = this.#deps;
     this.#isRemovalReported = true;
     if (members.isRemoved(memberId) && !members.isEvicted(memberId)) stopPermanently();
+    else suspendClients();
   }
 
   /** Must keep running in quarantine, because an evicted member cannot be repaired. */
@@ -110,7 +111,6 @@ export class EvictionMonitor {
   *#queryStanding(): Task<"evicted" | "removed" | "unknown"> {
     const { memberId, clusterId } = this.#deps;
     const query = { cluster: idText(clusterId), member: idText(memberId) };
-    const wasRemovalReported = this.#isRemovalReported;
     const results = yield* all(
       this.#peerUrls().map((urls) =>
         attempt(this.#channel.send(urls, { action: "standing", query })),
@@ -120,13 +120,6 @@ export class EvictionMonitor {
     // A peer that got its database from an etcd member reports every eviction as a removal.
     if (statuses.includes(JoinStatus.Evicted)) return "evicted";
     if (statuses.includes(JoinStatus.Removed)) return "removed";
-    // A peer with a quorum knows every earlier removal in its own history. If it knows of none, the
-    // report came from a recovered member that cannot respond, such as a standby.
-    const isListed = results.some(
-      (result) => !(result instanceof Error) && result.members.some(({ id }) => id === memberId),
-    );
-    const isSuperseded = isListed && statuses.includes(JoinStatus.Unsupported) && !this.#wasForced;
-    if (isSuperseded && wasRemovalReported) return "removed";
     const isUnsupported = statuses.every((status) => status === JoinStatus.Unsupported);
     return isUnsupported && this.#isRemovalReported ? "removed" : "unknown";
   }

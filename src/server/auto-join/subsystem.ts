@@ -19,6 +19,7 @@ interface AutoJoinSubsystemDeps {
   readonly cluster: Pick<ClusterSubsystem, "peerStatus" | "membership">;
   readonly unguardedNetwork: Network;
   readonly isJustRestored: () => boolean;
+  readonly suspendClients: () => void;
   readonly stopPermanently: () => void;
 }
 
@@ -29,7 +30,7 @@ export function createAutoJoin(
 ): AutoJoinSubsystem | undefined {
   const { disk, options } = core;
   if (options.autoJoin === undefined) return undefined;
-  const { cluster, isJustRestored, stopPermanently } = deps;
+  const { cluster, isJustRestored, suspendClients, stopPermanently } = deps;
   const joinService = new JoinService({
     ...core,
     // A member that was left out of a restore and has no data must be able to join. The guard on
@@ -39,6 +40,11 @@ export function createAutoJoin(
     membership: cluster.membership,
     readyOrWait: deps.replication.readyOrWait,
   });
-  const evictionMonitor = new EvictionMonitor({ ...core, isJustRestored, stopPermanently });
+  const evictionMonitor = new EvictionMonitor({
+    ...core,
+    isJustRestored,
+    suspendClients,
+    stopPermanently,
+  });
   return { joinService, evictionMonitor, evictedData: new EvictedData(disk, options) };
 }

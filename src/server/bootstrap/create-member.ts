@@ -243,6 +243,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     cluster,
     unguardedNetwork,
     isJustRestored,
+    suspendClients: () => deps.onSuspended?.(),
     stopPermanently,
   });
   const maintenance: MaintenanceSubsystem = createMaintenance(core, {

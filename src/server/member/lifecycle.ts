@@ -55,6 +55,11 @@ export interface MemberCallbacks {
   /** Called when this member was removed from its cluster and must stop permanently. */
   readonly onRemoved?: () => void;
   /**
+   * Called when a removed member does not know yet whether it may join again. The owner
+   * must disconnect its clients, whose watches would otherwise stay silent.
+   */
+  readonly onSuspended?: () => void;
+  /**
    * Called on entering or leaving quarantine, and after an eviction by auto-join. The owner must
    * stop this member and create a new one on the same data directory. If omitted, `onFatal` is
    * called instead.

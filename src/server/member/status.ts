@@ -11,7 +11,8 @@ export class MemberStatus {
   /**
    * The daemon sets this at every startup, including a restart, and clears it once the member has
    * joined its cluster. The member may have been down for months, so until then its stored data,
-   * users and roles must not be used to serve requests.
+   * users and roles must not be used to serve requests. It is set again if the member is removed
+   * and waits to rejoin.
    */
   isJoining = false;
   readonly #raft: Raft;

@@ -54,7 +54,7 @@ export interface PeersDeps {
   /** Returns how many voters should campaign before this one if the leader is gone. */
   readonly failoverRank: () => number;
   readonly handleRequest: (request: PeerRequest, respond: (response: PeerResponse) => void) => void;
-  /** Called when this member has been removed from the cluster and must stop permanently. */
+  /** Called when this member has been removed from the cluster. */
   readonly onRemoved: () => void;
 }
 
@@ -73,6 +73,7 @@ export class Peers implements PeerHandlers {
   /** When the last heartbeat to each member was sent. */
   readonly #lastHeartbeatMs = new Map<bigint, number>();
   readonly #heldProposals: HeldProposals;
+  /** True once this member has left Raft, because it is shutting down or was removed. */
   #isStopped = false;
 
   constructor(deps: PeersDeps) {
@@ -329,8 +330,16 @@ export class Peers implements PeerHandlers {
     if (!this.#isStopped) this.#reportGone(id);
   }
 
-  /** Called when a peer reports that this member was removed from the cluster. */
+  /**
+   * Called when a peer reports that this member was removed from the cluster. It leaves Raft
+   * immediately, because a recovery removes a majority, which could otherwise keep committing.
+   */
   onRemoved(): void {
+    if (this.#isStopped) return;
+    this.#isStopped = true;
+    this.#raft.resign();
+    this.#raft.stepDown();
+    this.#deps.wake();
     this.#deps.onRemoved();
   }
 

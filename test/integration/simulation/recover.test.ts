@@ -134,21 +134,31 @@ test("with --auto-join, the old cluster cannot evict the recovered member", asyn
   assert.equal(cluster.node(1).member, survivor);
 });
 
-test("old members with --auto-join exit, although the standby cannot tell them why", async () => {
-  const cluster = TestCluster.started({ size: 3, autoJoin: { spareHosts: 1 } });
-  cluster.checks.failsTest = false;
-  cluster.configure(4, { autoJoin: undefined });
-  addStandby(cluster, 4);
-  for (const at of [1, 2, 3, 4]) cluster.kill(at);
-  await runRecover(cluster, 4);
-  const standby = startAlone(cluster, 4);
-  for (const at of [1, 2, 3]) cluster.launch(at);
-  assert.ok(
-    cluster.until(() => cluster.removed.size >= 2),
-    "the old cluster has kept its quorum",
-  );
-  write(cluster, standby, "k", "new");
-});
+for (const [survivor, at] of [
+  ["is a standby", 4],
+  ["has a new secret", 1],
+] as const) {
+  test(`old members with --auto-join stop serving if the survivor ${survivor}`, async () => {
+    const cluster = TestCluster.started({ size: 3, autoJoin: { spareHosts: 1 } });
+    cluster.configure(4, { autoJoin: undefined });
+    addStandby(cluster, 4);
+    for (const other of [1, 2, 3, 4]) cluster.kill(other);
+    await runRecover(cluster, at);
+    cluster.autoJoin.hosts[0]!.configureAutoJoin({ secret: "a new secret" });
+    const recovered = startAlone(cluster, at);
+    cluster.world.network.isolate(BigInt(at));
+    const old = [2, 3].map((other) => cluster.start(other));
+    assert.ok(cluster.awaitReady());
+    write(cluster, recovered, "k", "new");
+
+    cluster.world.network.heal();
+    // The old members are told when they next dial.
+    cluster.world.runFor(150);
+    for (const member of old) cluster.put(member, "k", "old", () => assert.fail("acknowledged"));
+    assert.ok(old.every((member) => !cluster.isReady(member) && !member.status.hasLeader));
+    assert.ok(cluster.awaitResponses());
+  });
+}
 
 for (const tool of [runRecover, runForceNewCluster]) {
   test(`${tool.name} accepts a WAL that has an entry of a term, but not its hard state`, async () => {

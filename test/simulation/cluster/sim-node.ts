@@ -124,6 +124,7 @@ export class SimNode {
         onFatal: (error) => this.observer.exited(this, error),
         responses: { cork: () => {}, flush: () => {} },
         onRemoved: () => this.observer.removed(this),
+        onSuspended: () => this.#disconnectClients(),
         onRestart: () => this.observer.restarting(this),
         onWaiting: (reason) => {
           this.waitReason = reason;
