@@ -126,6 +126,31 @@ export function* runJob<T>(queue: JobQueue, steps: Steps<T>, label: JobLabel): T
   }
 }
 
+/** How long `runInSlices` runs before it lets the event loop handle signals and probes. */
+const SLICE_MS = 8;
+
+/**
+ * Like `runJob`, for a process that serves no clients. It starts immediately, and bypasses the
+ * `JobQueue`, which would log slow steps as event-loop stalls.
+ */
+export function* runInSlices<T>(
+  clock: Pick<Clock, "monotonicMs" | "setImmediate">,
+  steps: Steps<T>,
+): Task<T> {
+  try {
+    for (;;) {
+      const untilMs = clock.monotonicMs() + SLICE_MS;
+      do {
+        const { done, value } = steps.next();
+        if (done === true) return value;
+      } while (clock.monotonicMs() < untilMs);
+      yield* nextIteration(clock);
+    }
+  } finally {
+    steps.return(undefined as T);
+  }
+}
+
 /** A condition variable: lets tasks wait for state that other code changes. */
 export class Condition {
   readonly #waiters = new Set<() => void>();

@@ -35,7 +35,7 @@ import type { RecordStore } from "./mvcc/record-store.ts";
 import { type CheckpointSource, Restore } from "./mvcc/restore.ts";
 
 /** The options that a member derives from its flags. */
-interface StateSettings {
+export interface StateSettings {
   /** `--quota-backend-bytes`: 0 selects the default, and a negative value disables the quota. */
   readonly quotaBytes: number;
   /** The minimum lease TTL, in seconds. */

@@ -37,6 +37,7 @@ export function memberPaths({ dataDir, walDir }: DataDirOptions): {
   member: string;
   snap: string;
   database: string;
+  corrupted: string;
   wal: string;
 } {
   const member = `${dataDir}/member`;
@@ -44,6 +45,7 @@ export function memberPaths({ dataDir, walDir }: DataDirOptions): {
     member,
     snap: `${member}/snap`,
     database: `${member}/snap/db`,
+    corrupted: `${member}/snap/db.corrupted`,
     wal: walDir ?? `${member}/wal`,
   };
 }
@@ -84,13 +86,13 @@ export class DataDir {
   }
 
   private constructor(disk: Disk, log: Logger, options: DataDirOptions) {
-    const { snap, database, wal } = memberPaths(options);
+    const { snap, database, corrupted, wal } = memberPaths(options);
     this.#disk = disk;
     this.#log = log;
     this.records = localRecordsOf(disk, options);
     this.snapDirectory = snap;
     this.databasePath = database;
-    this.corruptedPath = `${database}.corrupted`;
+    this.corruptedPath = corrupted;
     this.walDirectory = wal;
     this.hasWal = hasWal(disk, wal);
     this.hadDatabase = disk.exists(database);

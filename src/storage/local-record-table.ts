@@ -102,6 +102,8 @@ export const Records: {
   readonly restored: LocalRecord<StoredRestore>;
   readonly incarnation: LocalRecord<StoredAdmissions>;
   readonly provenance: LocalRecord<StoredProvenance>;
+  readonly rebuilds: LocalRecord<readonly number[]>;
+  readonly lostEntries: LocalRecord<number>;
   readonly timeline: LocalRecord<string>;
   readonly lastBackup: LocalRecord<string>;
 } = {
@@ -190,6 +192,26 @@ export const Records: {
       value: { copies: [], disputes: [], isLost: true },
       effect:
         "the member sends no snapshots and takes no backups until its peers have confirmed its data",
+    },
+  },
+  rebuilds: {
+    fileName: "quorate-rebuilds",
+    version: 1,
+    description:
+      "The times of the latest [rebuilds](integrity.md#damaged-files), to limit their rate",
+    belongsTo: "directory",
+    ifCorrupted: { action: "discard", effect: "the count starts again" },
+  },
+  lostEntries: {
+    fileName: "quorate-lost-entries",
+    version: 1,
+    description:
+      "[An index that the member had acknowledged, but its WAL lacks](integrity.md#damaged-files)",
+    belongsTo: "history",
+    ifCorrupted: {
+      action: "assume",
+      value: Number.MAX_SAFE_INTEGER,
+      effect: "the member does not vote under its ID again",
     },
   },
   timeline: {

@@ -144,16 +144,19 @@ export class LocalRecords {
    */
   attach(attached: AttachedLog, log: Logger): void {
     this.#attached = attached;
-    const foreign = ALL_RECORDS.find((record) => {
-      if (record.belongsTo === "directory") return false;
-      const file = this.inspect(record);
-      return file.kind === "valid" && !isStampOf(attached, file.stamp);
-    });
+    const foreign = ALL_RECORDS.find((record) => this.isForeign(record, attached));
     if (foreign === undefined) return;
     log.warn("deleting local records, because the WAL has been replaced", {
       path: this.pathOf(foreign),
     });
     this.reset("log");
+  }
+
+  /** Reports whether the record was written for another log. @throws an I/O error */
+  isForeign(record: LocalRecord<unknown>, log: Omit<AttachedLog, "durableIndex">): boolean {
+    if (record.belongsTo === "directory") return false;
+    const file = this.inspect(record);
+    return file.kind === "valid" && !isStampOf(log, file.stamp);
   }
 
   /**
@@ -192,7 +195,7 @@ export class LocalRecords {
   }
 }
 
-function isStampOf(attached: AttachedLog, stamp: Stamp | undefined): boolean {
+function isStampOf(attached: Omit<AttachedLog, "durableIndex">, stamp: Stamp | undefined): boolean {
   return (
     stamp?.clusterId === attached.clusterId &&
     stamp.memberId === attached.memberId &&

@@ -469,6 +469,12 @@ export function encodeCommitHint(hint: CommitHint): Uint8Array {
   return Buffer.concat(HINT_FIELDS.map((field) => uint64Bytes(hint[field])));
 }
 
+/** Returns the copy of the applied index that Quorate's last commit stored in its hint. */
+export function hintedAppliedIndex(view: View): number | undefined {
+  const bytes = view.bucket(Bucket.meta)?.get(MetaKey.commitHint);
+  return bytes && readUint64(bytes, HINT_FIELDS.indexOf("appliedIndex") * HINT_FIELD_BYTES);
+}
+
 /** Returns the hint of the last commit, or undefined if Quorate did not write that commit. */
 function readCommitHint({ view }: Db): CommitHint | undefined {
   const meta = view.bucket(Bucket.meta);

@@ -8,15 +8,16 @@ import { humanSize } from "../../base/human-size.ts";
 import { silentLogger } from "../../base/log.ts";
 import { type Clock, type Disk, type Random, removeQuietly } from "../../io/io.ts";
 import { randomHashKey } from "../../io/node-random.ts";
-import { type Task, TaskScope } from "../../io/task.ts";
+import { type Task, TaskScope, toPromise, waitFor } from "../../io/task.ts";
 import { EntryType } from "../../raft/ready.ts";
 import { apply, applyNextPart } from "../../state/apply.ts";
 import { summarize, summaryText } from "../../state/mvcc/content-summary.ts";
-import { DEFAULT_STATE_SETTINGS, State } from "../../state/state.ts";
+import { DEFAULT_STATE_SETTINGS, State, type StateSettings } from "../../state/state.ts";
 import { Backend } from "../../storage/backend.ts";
 import { BackupError, copyBackup } from "../../storage/backup/backup.ts";
 import { COMPRESSED_SUFFIX, decompress } from "../../storage/backup/compression.ts";
 import type { WalEntry } from "../../storage/wal/record.ts";
+import type { ConfState } from "../../wire/generated/messages/raft.ts";
 import { confChangeOf } from "../conf-change.ts";
 import type { ArchiveSource, FullBackup } from "./archive-catalog.ts";
 import type { ArchivedEntry } from "./segment.ts";
@@ -26,10 +27,10 @@ import { writeSnapshot } from "./snapshot-file.ts";
  * Batch limits so high that the backend never commits on its own. Instead, the replayer commits
  * whenever `MAX_UNCOMMITTED_BYTES` have accumulated.
  */
-const BATCH = { batchIntervalMs: 3_600_000, batchLimit: 1_000_000 };
+export const MANUAL_COMMITS = { batchIntervalMs: 3_600_000, batchLimit: 1_000_000 };
 const MAX_UNCOMMITTED_BYTES = 32 << 20;
 /** A restore or recovery replaces the membership, so Raft's view of it is not reconstructed. */
-const NO_CONF_STATE = {
+export const NO_CONF_STATE: ConfState = {
   voters: [],
   learners: [],
   votersOutgoing: [],
@@ -44,6 +45,8 @@ export interface ReplayDeps {
   readonly random: Random;
   /** An existing private directory. It needs space for twice the size of the database. */
   readonly scratchDir: string;
+  /** The member's settings that affect apply, if the result is to replace its database. */
+  readonly settings?: Partial<StateSettings> | undefined;
   /** `total` is 0 if it is not known. */
   readonly onProgress?: ((done: number, total: number, text: string) => void) | undefined;
 }
@@ -55,9 +58,9 @@ export class Replayer {
   readonly #disk: Disk;
   readonly #path: string;
   readonly #backend: Backend;
-  /** Rejects if a commit fails, because the backend never calls the callback of a failed commit. */
-  readonly #failure: Promise<never>;
-  #hasFailed = false;
+  /** The backend never calls the callback of a failed commit, so the wait must be ended for it. */
+  #failure: Error | undefined;
+  #rejectWait: (error: Error) => void = () => {};
 
   /** @throws Error if the backup is unreadable, or is not the one that its name describes */
   static async open(deps: ReplayDeps, backup: FullBackup): Promise<Replayer> {
@@ -75,15 +78,16 @@ export class Replayer {
     }
   }
 
-  private constructor({ disk, clock, random }: ReplayDeps, path: string, unixMs: number) {
-    let reject: (error: Error) => void;
-    this.#failure = new Promise((_, onFailure) => (reject = onFailure));
-    this.#failure.catch(() => (this.#hasFailed = true));
+  private constructor({ disk, clock, random, settings }: ReplayDeps, path: string, unixMs: number) {
+    const onFatal = (error: Error): void => {
+      this.#failure = error;
+      this.#rejectWait(error);
+    };
     this.#disk = disk;
     this.#path = path;
     this.unixMs = unixMs;
     const log = silentLogger;
-    this.#backend = Backend.open({ disk, clock, log, path, ...BATCH, onFatal: reject! });
+    this.#backend = Backend.open({ disk, clock, log, path, ...MANUAL_COMMITS, onFatal });
     // The replay compacts without a tombstone journal, so loading the member's index checkpoint
     // with the result would bring deleted keys back.
     this.#backend.setCheckpointId(0);
@@ -91,6 +95,7 @@ export class Replayer {
     // only to reject requests, or takes effect again when a member loads the restored database.
     this.state = State.open({
       ...DEFAULT_STATE_SETTINGS,
+      ...settings,
       records: this.#backend,
       log,
       serverVersion: ETCD_VERSION,
@@ -117,7 +122,9 @@ export class Replayer {
     const { index, term, checksum } = entry;
     // The backend asserts this, but here the entry is input.
     if (term < this.#backend.term) throw new Error(`entry ${index} belongs to another history`);
-    await replayEntry({ state, backend: this.#backend, commit: () => this.#commit() }, entry);
+    await this.#waitOrFail((resolve, reject) => {
+      toPromise(applyOffline(state, this.#backend, entry)).then(resolve, reject);
+    });
     this.unixMs = entry.unixMs;
     // A checksum of 0 means that the member did not record one.
     return checksum === 0 || checksum === state.mvcc.checksums.sum;
@@ -144,11 +151,18 @@ export class Replayer {
     }
   }
 
+  /** Instead of `close`: commits and closes the scratch database, and returns its path. */
+  async detach(): Promise<string> {
+    await this.#waitOrFail((resolve) => this.#backend.close(resolve));
+    return this.#path;
+  }
+
   /** Closes and deletes the scratch database. */
   async close(): Promise<void> {
     // Skip the final commit, because an entry that failed may be partially applied.
     this.#backend.freeze();
-    if (!this.#hasFailed) await this.#waitOrFail((resolve) => this.#backend.close(resolve));
+    if (this.#failure === undefined)
+      await this.#waitOrFail((resolve) => this.#backend.close(resolve));
     removeQuietly(this.#disk, this.#path);
   }
 
@@ -165,47 +179,40 @@ export class Replayer {
     }
   }
 
-  #commit(): Promise<void> {
-    return this.#waitOrFail((resolve) => this.#backend.commit(resolve));
-  }
-
   /** Like `new Promise(start)`, but also rejects if a commit fails. */
   #waitOrFail(start: (resolve: () => void, reject: (error: Error) => void) => void): Promise<void> {
-    return Promise.race([new Promise<void>(start), this.#failure]);
+    return new Promise((resolve, reject) => {
+      this.#rejectWait = reject;
+      if (this.#failure === undefined) start(resolve, reject);
+      else reject(this.#failure);
+    });
   }
-}
-
-interface ReplayTarget {
-  readonly state: State;
-  readonly backend: Backend;
-  readonly commit: () => Promise<void>;
 }
 
 /**
- * Applies an entry outside a running member, including any compaction that it starts.
+ * Applies an entry outside a running member, including any compaction that it starts. If a commit
+ * fails, the backend calls its `onFatal` and the task never ends.
  * @throws Error if the entry cannot be applied; the state is then unusable
  */
-export async function replayEntry(
-  { state, backend, commit }: ReplayTarget,
-  entry: WalEntry,
-): Promise<void> {
+export function* applyOffline(state: State, backend: Backend, entry: WalEntry): Task {
+  const commit = (): Task => waitFor((resume) => backend.commit(resume));
   const { index, term } = entry;
   /** Waits until the pages that the last step needed have been read from disk. */
   const waitForPages = () =>
-    new Promise<void>((resolve) => backend.afterPrefetch(resolve, /* isUrgent */ true));
+    waitFor((resume) => backend.afterPrefetch(resume, /* isUrgent */ true));
   if (entry.type === EntryType.Normal) {
     const outcome = apply(state, index, term, entry.data);
-    while (outcome.continuation !== null && !applyNextPart(state, outcome)) await waitForPages();
+    while (outcome.continuation !== null && !applyNextPart(state, outcome)) yield* waitForPages();
   } else {
     state.applyConfChange(index, term, confChangeOf(entry), () => NO_CONF_STATE);
   }
   // Without compaction, a day of history might not fit in memory or within the quota.
   while (state.compaction.current !== undefined) {
     state.compaction.step();
-    await waitForPages();
-    if (backend.isOverloaded) await commit();
+    yield* waitForPages();
+    if (backend.isOverloaded) yield* commit();
   }
-  if (backend.uncommittedBytes >= MAX_UNCOMMITTED_BYTES) await commit();
+  if (backend.uncommittedBytes >= MAX_UNCOMMITTED_BYTES) yield* commit();
 }
 
 /** Fetches a full backup, checks its SHA-256, and leaves the database at `path`. */

@@ -34,7 +34,7 @@ import { Wal } from "../../storage/wal/wal.ts";
 import { type AlarmMember, AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { displayName } from "../../wire/health-report.ts";
 import { EvictedData } from "../auto-join/evicted-data.ts";
-import { replayEntry } from "../backup/replayer.ts";
+import { applyOffline } from "../backup/replayer.ts";
 import { recordForcedIncarnation } from "../cluster/incarnation.ts";
 import { type Booted, boot } from "./boot.ts";
 import { DRY_RUN_OPTIONS } from "./dry-run.ts";
@@ -143,11 +143,10 @@ export class Recovery {
     }
     const oldSnapshot = validSnapshots(this.#overlay, dataDir.walDirectory).at(-1)!;
     const { contents } = readLog(this.#overlay, dataDir.walDirectory, oldSnapshot);
-    const commit = () => new Promise<void>((resolve) => backend.commit(resolve));
     const applyUpTo = async (lastIndex: number): Promise<void> => {
       for (const entry of contents.entries) {
         if (entry.index <= state.appliedIndex || entry.index > lastIndex) continue;
-        await replayEntry({ state, backend, commit }, entry);
+        await toPromise(applyOffline(state, backend, entry));
       }
     };
 

@@ -19,13 +19,17 @@ import type { RecordStore } from "./record-store.ts";
 
 const EMPTY = new Uint8Array(0);
 
+interface Source {
+  readonly db: Pick<Store["db"], "view" | "sizeBytes">;
+}
+
 export class FileRecords implements RecordStore {
   readonly recordBuffer: Uint8Array = EMPTY;
   readonly appliedIndex = 0;
-  readonly #store: Pick<Store, "db">;
+  readonly #store: Source;
   readonly #found = newFoundRecord();
 
-  constructor(store: Pick<Store, "db">) {
+  constructor(store: Source) {
     this.#store = store;
   }
 

@@ -148,6 +148,14 @@ export function readNewestMeta(source: PageSource): Meta {
   );
 }
 
+/** Returns the valid metas, newest first. */
+export function readValidMetas(source: PageSource): Meta[] {
+  return [0, detectPageSize(source)]
+    .map((at) => decodeMeta(readBytes(source, at, META_END)))
+    .filter((meta) => typeof meta !== "string")
+    .sort((left, right) => right.txid - left.txid);
+}
+
 /**
  * Reports whether either meta page is invalid, in which case `readNewestMeta` may return an old
  * state.

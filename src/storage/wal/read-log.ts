@@ -90,6 +90,9 @@ const CHUNK_BYTES = 256 * 1024;
 /** The number of bytes to read between two yields. Reading them takes a few milliseconds. */
 const STEP_BYTES = 4 * 1024 * 1024;
 
+/** A segment gets its name only after its header is durable, so a crash cannot cause this. */
+export const NO_HEADER = "the segment has no header (unexpected EOF)";
+
 /** The start of an empty log. */
 export const NO_SNAPSHOT: WalSnapshot = { index: 0, term: 0, confState: undefined };
 
@@ -316,7 +319,8 @@ function* readSegments(
       const reader = new SegmentReader({ file, isLast, crc, verifyEntries });
       let status = reader.next();
       let pauseAt = STEP_BYTES;
-      for (let number = 0; status === "record"; number++) {
+      let number = 0;
+      for (; status === "record"; number++) {
         checkOrder(reader, number);
         visitChecked(reader, visit);
         if (reader.offset > pauseAt) {
@@ -325,6 +329,7 @@ function* readSegments(
         }
         status = reader.next();
       }
+      if (number < 2) throw reader.corruptionError(NO_HEADER);
       crc = reader.crc;
       tail = { segment, offset: reader.offset, crc, torn: status === "torn" };
     } finally {
@@ -599,7 +604,7 @@ class ReplayCollector {
 /**
  * Decodes strictly, so that an entry with a corrupted record type is not taken for a hard state.
  */
-function decodeState(reader: SegmentReader): HardState {
+export function decodeState(reader: SegmentReader): HardState {
   const { bytes, dataStart, dataEnd } = reader;
   const state: HardState = { term: 0, vote: 0n, commit: 0 };
   // A hard state begins with the protobuf tag of its term.
@@ -631,10 +636,13 @@ function decodeState(reader: SegmentReader): HardState {
 // header agrees with it. Otherwise a bit flip could extend a record into the trailing zeros, which
 // would look like a torn write and silently discard every later record.
 //
-// As in etcd, one ambiguity remains: a bit flip in a record whose data contains a whole sector of
-// zeros looks like a torn write.
+// Lost sectors in older records have the same pattern. `checkTail` in scan.ts tells the two apart
+// by what follows.
 
 const SECTOR_BYTES = 512;
+const ZEROS = new Uint8Array(64 * 1024);
+/** etcd's message for a corrupted length word. */
+const BAD_LENGTH = "wal: max entry size limit exceeded";
 /** Size of the read-ahead window; a larger record grows it. */
 export const WINDOW_BYTES: number = 1024 * 1024;
 /** The maximum size of a record header: type, CRC and data length, with their tags. */
@@ -721,6 +729,47 @@ export class SegmentReader {
     return "record";
   }
 
+  /**
+   * Moves to the first verifiable record after the bad one at `start`. Returns false if there is
+   * none. Verifying a record takes the CRC in its predecessor's header, so the first record after a
+   * destroyed header is skipped too.
+   */
+  *resumeAfter(start: number): Steps<boolean> {
+    let previousEnd = -1;
+    let pauseAt = start + WINDOW_BYTES;
+    for (let at = start; at + LENGTH_WORD_BYTES < this.#sizeBytes; ) {
+      const length = this.#lengthAt(this.#load(at, LENGTH_WORD_BYTES));
+      const bodyAt = at + LENGTH_WORD_BYTES;
+      const fits = length > 0 && bodyAt + length <= this.#sizeBytes;
+      if (fits && this.#headerMatchesLength(bodyAt, length)) {
+        const from = this.#load(bodyAt, length);
+        this.#parse(from, from + length);
+        const crc = crc32c(this.#window, this.dataStart, this.dataEnd, this.crc);
+        if (at === previousEnd && crc === this.#storedCrc) {
+          this.offset = at;
+          return true;
+        }
+        // Skip the data, because a client's value may look like records.
+        this.crc = this.#storedCrc;
+        at = previousEnd = bodyAt + length + (-length & 7);
+      } else if (at % ZEROS.length === 0 && this.isZero(at, at + ZEROS.length)) at += ZEROS.length;
+      else at = bodyAt;
+      if (at < pauseAt) continue;
+      pauseAt = at + WINDOW_BYTES;
+      yield STEP_US;
+    }
+    return false;
+  }
+
+  /** Reports whether anything but zeros follows `start`. */
+  *hasDataFrom(start: number): Steps<boolean> {
+    for (let at = start; at < this.#sizeBytes; at += WINDOW_BYTES) {
+      if (!this.isZero(at, at + WINDOW_BYTES)) return true;
+      yield STEP_US;
+    }
+    return false;
+  }
+
   /** Creates a WalError for the current record. */
   corruptionError(reason: string): WalError {
     return new WalError(this.#file.path, this.recordOffset, reason);
@@ -785,7 +834,7 @@ export class SegmentReader {
    */
   #checkZeroLength(start: number): "end" {
     const sectorEnd = Math.min(this.#sizeBytes, start - (start % SECTOR_BYTES) + SECTOR_BYTES);
-    if (this.#isZero(start, sectorEnd)) return "end";
+    if (this.isZero(start, sectorEnd)) return "end";
     throw this.corruptionError("zero record length followed by data");
   }
 
@@ -794,26 +843,26 @@ export class SegmentReader {
     const bodyAt = start + LENGTH_WORD_BYTES;
     const end = bodyAt + Math.max(0, length);
     // If only zeros follow the length word, treating it as a torn write cannot discard a record.
-    if (this.#isZero(bodyAt, this.#sizeBytes))
+    if (this.isZero(bodyAt, this.#sizeBytes))
       return this.#torn("trailing garbage after the last record");
-    if (length < 0) throw this.corruptionError("invalid record length");
+    if (length < 0) throw this.corruptionError(`invalid record length (${BAD_LENGTH})`);
     // If the record header extends into the next sector and that sector was never written, the
     // header cannot be compared with the length word.
     const sectorEnd = start - (start % SECTOR_BYTES) + SECTOR_BYTES;
     const headerEnd = Math.min(bodyAt + MAX_HEADER_BYTES, end);
     const nextEnd = Math.min(end, sectorEnd + SECTOR_BYTES, this.#sizeBytes);
-    const isHeaderTorn = headerEnd > sectorEnd && this.#isZero(sectorEnd, nextEnd);
+    const isHeaderTorn = headerEnd > sectorEnd && this.isZero(sectorEnd, nextEnd);
     if (isHeaderTorn) return this.#torn("partially written record");
     if (!this.#headerMatchesLength(bodyAt, length)) {
-      throw this.corruptionError("record header does not match its length");
+      throw this.corruptionError(`record header does not match its length (${BAD_LENGTH})`);
     }
     if (end > this.#sizeBytes) return this.#torn("truncated record");
     for (let at = bodyAt; at < end; ) {
       const next = Math.min(end, at - (at % SECTOR_BYTES) + SECTOR_BYTES);
-      if (this.#isZero(at, next)) return this.#torn("partially written record");
+      if (this.isZero(at, next)) return this.#torn("partially written record");
       at = next;
     }
-    throw this.corruptionError("record checksum mismatch");
+    throw this.corruptionError("record checksum mismatch (walpb: crc mismatch)");
   }
 
   #headerMatchesLength(bodyAt: number, length: number): boolean {
@@ -830,11 +879,14 @@ export class SegmentReader {
     return "torn";
   }
 
-  #isZero(start: number, end: number): boolean {
+  /** Reports whether the file has only zeros in [start, limit). This may overwrite `bytes`. */
+  isZero(start: number, limit: number): boolean {
+    const end = Math.min(limit, this.#sizeBytes);
     for (let at = start; at < end; ) {
-      const length = Math.min(end - at, this.#window.length);
+      const length = Math.min(end - at, ZEROS.length);
       const from = this.#load(at, length);
-      for (let i = from; i < from + length; i++) if (this.#window[i] !== 0) return false;
+      const bytes = this.#window.subarray(from, from + length);
+      if (Buffer.compare(bytes, ZEROS.subarray(0, length)) !== 0) return false;
       at += length;
     }
     return true;

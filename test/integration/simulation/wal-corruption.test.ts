@@ -126,7 +126,7 @@ describe("a corrupted WAL", () => {
         assert.ok(error.offset! > 100 && error.offset! <= 300, `${error.offset}`);
         assert.match(
           error.message,
-          /^write-ahead log \/w\/0{16}-0{16}\.wal at byte \d+: record checksum mismatch; if the other members/,
+          /^write-ahead log \/w\/0{16}-0{16}\.wal at byte \d+: record checksum mismatch \(walpb: crc mismatch\); \w/,
         );
         return true;
       },

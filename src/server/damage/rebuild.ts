@@ -1,0 +1,283 @@
+// Rebuilds a database by replaying the member's own WAL on a base, which is an earlier state of the
+// same history. Apply is deterministic, so the result is what the member had.
+//
+// An index and a term do not prove that a backup belongs to this history, because a cluster that
+// was restored or created again reuses them along with its IDs. A backup therefore counts only if a
+// local record of this log names it or its timeline.
+
+import { basename, dirname } from "node:path/posix";
+import { ETCD_VERSION } from "../../base/etcd-version.ts";
+import type { Steps } from "../../base/job.ts";
+import { silentLogger } from "../../base/log.ts";
+import { type Clock, type Disk, type Random, removeQuietly } from "../../io/io.ts";
+import { randomHashKey } from "../../io/node-random.ts";
+import {
+  finish,
+  nextIteration,
+  race,
+  runInSlices,
+  type Task,
+  waitFor,
+  withCleanup,
+} from "../../io/task.ts";
+import { encodeConfState } from "../../state/members.ts";
+import { DEFAULT_STATE_SETTINGS, State, type StateSettings } from "../../state/state.ts";
+import { Backend } from "../../storage/backend.ts";
+import { View } from "../../storage/bolt/db.ts";
+import { encodeMetaPage } from "../../storage/bolt/meta.ts";
+import { fallbackMeta } from "../../storage/checksum.ts";
+import { memberPaths } from "../../storage/data-dir.ts";
+import { checkDiskSpace, WAL_RESERVE_BYTES } from "../../storage/disk-space.ts";
+import { Records } from "../../storage/local-record-table.ts";
+import { reachFrom, readEntries, termAt } from "../../storage/wal/scan.ts";
+import { type ArchiveSource, readCatalog } from "../backup/archive-catalog.ts";
+import { recoverToIndex } from "../backup/recovery.ts";
+import { applyOffline, MANUAL_COMMITS, NO_CONF_STATE, Replayer } from "../backup/replayer.ts";
+import {
+  type Commit,
+  type Inspection,
+  readCommits,
+  readOwnRecord,
+  verifyCommit,
+} from "./inspection.ts";
+
+const COPY_BYTES = 1024 * 1024;
+/** A quarantined member votes while it rebuilds, so the replay yields this often. */
+const SLICE_MS = 4;
+
+export type Base =
+  | { readonly kind: "empty"; readonly index: 0 }
+  | {
+      readonly kind: "database" | "previous-commit" | "received";
+      readonly index: number;
+      readonly commit: Commit;
+    }
+  /** `path` is the last full backup, and `timeline` is set with continuous backup. */
+  | {
+      readonly kind: "backup";
+      readonly path: string | undefined;
+      readonly timeline: string | undefined;
+    };
+
+export interface RebuildDeps {
+  readonly disk: Disk;
+  readonly clock: Clock;
+  readonly random: Random;
+  /** The member's settings that affect apply, if they are known. */
+  readonly settings?: Partial<StateSettings> | undefined;
+  /** Opens the backup destination. Without it, a backup cannot be the base. */
+  readonly openBackups?: (() => Promise<ArchiveSource>) | undefined;
+  readonly onReplayed?: ((index: number, lastIndex: number) => void) | undefined;
+}
+
+export interface Rebuilt {
+  /** The applied index of the result. */
+  readonly index: number;
+  /**
+   * True if the replay passed through the checksum that the damaged database had stored. False
+   * proves nothing, because that checksum may be unreadable or from the middle of a compaction.
+   */
+  readonly matchesChecksum: boolean;
+}
+
+export function describeBase({ kind }: Base): string {
+  return {
+    empty: "an empty store",
+    database: "its last intact state",
+    "previous-commit": "its previous commit",
+    received: "a received snapshot",
+    backup: "a backup",
+  }[kind];
+}
+
+/**
+ * Returns the intact states that belong to the WAL, best first. A gap in the WAL may keep a replay
+ * from reaching its end (`reachFrom`). A backup is only a candidate, because it is not read here.
+ */
+export function* findBases(disk: Disk, inspection: Inspection): Steps<Base[]> {
+  const { wal, database, received, members, options } = inspection;
+  const [newest, previous] = database.commits;
+  const bases: Base[] = [];
+  function* consider(kind: "database" | "previous-commit" | "received", commit?: Commit): Steps {
+    if (commit === undefined || !belongsToLog(inspection, commit)) return;
+    if (kind !== "database" && (yield* verifyCommit(disk, commit)) !== undefined) return;
+    bases.push({ kind, commit, index: commit.appliedIndex! });
+  }
+  yield* consider("received", received);
+  if (database.corruption !== undefined) yield* consider("previous-commit", previous);
+  if (!wal.mayBeRestored && reachFrom(wal, 0) > 0) bases.push({ kind: "empty", index: 0 });
+  // An intact file is in quarantine because the peers or an operator have rejected its contents.
+  const isRejected = database.path === memberPaths(options).corrupted && members.length > 1;
+  if (database.corruption === undefined && !isRejected) yield* consider("database", newest);
+  const path = readOwnRecord(disk, inspection, Records.lastBackup);
+  const timeline = readOwnRecord(disk, inspection, Records.timeline);
+  if (path !== undefined || timeline !== undefined) bases.push({ kind: "backup", path, timeline });
+  return bases;
+}
+
+function belongsToLog({ wal, ids }: Inspection, commit: Commit): boolean {
+  const { appliedIndex = 0, term, membership } = commit;
+  const loggedTerm = termAt(wal, appliedIndex) ?? termAt(wal, appliedIndex + 1);
+  const isListed = membership?.members.some(({ id }) => id === ids?.memberId) === true;
+  return appliedIndex > 0 && isListed && loggedTerm === term;
+}
+
+/**
+ * Creates a durable, verified database at `path` by replaying the WAL on `base`, up to `lastIndex`
+ * or the first gap. After an error or a cancellation, the caller must remove the file.
+ * @throws Error if the base or an entry is unusable, or the disk is full or failing
+ */
+export function* rebuildDatabase(
+  deps: RebuildDeps,
+  inspection: Inspection,
+  {
+    base,
+    lastIndex,
+    path,
+  }: { readonly base: Base; readonly lastIndex: number; readonly path: string },
+): Task<Rebuilt> {
+  const { disk, clock } = deps;
+  disk.remove(path);
+  const { pageCount = 0, pageSize = 0 } = inspection.database.commits[0]?.meta ?? {};
+  checkDiskSpace(disk, dirname(path), "the rebuild", pageCount * pageSize, WAL_RESERVE_BYTES);
+  if (base.kind === "backup") yield* fetchBackup(deps, inspection, base, path);
+  else if (base.kind !== "empty") yield* copyCommit(disk, base.commit, path);
+
+  // The backend never calls back after a failed commit, so the replay races with its failure.
+  let fail = (_: Error): void => {};
+  const failure = waitFor<Rebuilt>((resume) => {
+    fail = resume;
+  });
+  const options = { disk, clock, log: silentLogger, path, ...MANUAL_COMMITS };
+  const opening = Backend.openSteps({ ...options, onFatal: (error) => fail(error) });
+  const backend = yield* runInSlices(clock, opening);
+  const closing = finish<void>((resume) => {
+    backend.freeze();
+    backend.close(resume);
+  });
+  const replaying = replay(deps, inspection, { backend, path, lastIndex });
+  return yield* withCleanup(race([failure, replaying]), closing);
+}
+
+function* replay(
+  { disk, clock, random, settings, onReplayed }: RebuildDeps,
+  { wal, database }: Inspection,
+  { backend, path, lastIndex }: { backend: Backend; path: string; lastIndex: number },
+): Task<Rebuilt> {
+  // The saved key index does not know the compactions of the replay.
+  backend.setCheckpointId(0);
+  const loader = State.startLoading({
+    ...DEFAULT_STATE_SETTINGS,
+    ...settings,
+    records: backend,
+    log: silentLogger,
+    serverVersion: ETCD_VERSION,
+    hashKey: randomHashKey(random),
+    isAwaited: () => false,
+    onChanges() {},
+  });
+  yield* runInSlices(clock, loader.load());
+  backend.verifyRecordsChecksum(loader.recordsSum);
+  const { state } = loader;
+  const commit = (): Task => waitFor((resume) => backend.commit(resume));
+  const [damaged] = database.commits;
+  const after = backend.appliedIndex;
+  const last = Math.min(lastIndex, reachFrom(wal, after));
+  let matchesChecksum = false;
+  let pauseAtMs = clock.monotonicMs() + SLICE_MS;
+  for (const entry of readEntries(disk, wal, { after, last })) {
+    if (entry.term < backend.term) throw new Error(`entry ${entry.index} is of another history`);
+    yield* applyOffline(state, backend, entry);
+    if (entry.index === damaged?.appliedIndex && damaged.recordsChecksum !== undefined) {
+      yield* commit();
+      matchesChecksum = readCommits(disk, path)[0]?.recordsChecksum === damaged.recordsChecksum;
+    }
+    if (clock.monotonicMs() < pauseAtMs) continue;
+    onReplayed?.(entry.index, last);
+    yield* nextIteration(clock);
+    pauseAtMs = clock.monotonicMs() + SLICE_MS;
+  }
+  backend.setConfState(encodeConfState({ ...NO_CONF_STATE, ...state.members.confState() }));
+  yield* commit();
+  const [result] = readCommits(disk, path);
+  const problem = result ? yield* runInSlices(clock, verifyCommit(disk, result)) : "it is empty";
+  if (problem !== undefined) throw new Error(`the rebuilt database is corrupted: ${problem}`);
+  return { index: backend.appliedIndex, matchesChecksum };
+}
+
+/** Copies a database file, and points both meta pages of the copy at one commit. */
+function* copyCommit(disk: Disk, { path, meta }: Commit, targetPath: string): Task {
+  const source = disk.open(path, { mode: "read" });
+  try {
+    const target = disk.open(targetPath, { mode: "create" });
+    try {
+      const sizeBytes = meta.pageCount * meta.pageSize;
+      const buffer = new Uint8Array(Math.min(COPY_BYTES, sizeBytes));
+      for (let at = 0; at < sizeBytes; at += buffer.length) {
+        const chunk = buffer.subarray(0, source.read(buffer, at));
+        yield* finish((done) => target.write(chunk, at, done));
+      }
+      for (const page of [meta, fallbackMeta(View.open(source, meta))]) {
+        target.writeBlocking(encodeMetaPage(page), (page.txid % 2) * page.pageSize);
+      }
+      yield* finish((done) => target.sync(done));
+    } finally {
+      target.close();
+    }
+  } finally {
+    source.close();
+  }
+}
+
+/** Leaves a state at `path` that the WAL continues. */
+function* fetchBackup(
+  deps: RebuildDeps,
+  inspection: Inspection,
+  base: Extract<Base, { kind: "backup" }>,
+  path: string,
+): Task {
+  const { disk, random } = deps;
+  // A canceled download runs until it misses this directory, so no later one may reuse the name.
+  const scratchDir = `${path}.${Buffer.from(random.bytes(4)).toString("hex")}`;
+  disk.makeDirectory(scratchDir);
+  try {
+    const downloaded = yield* waitFor<string>((resume) => {
+      // The task must not resume inside the promise, which would swallow a failed assertion.
+      const settle = (result: string | Error): void =>
+        deps.clock.setImmediate(() => resume(result));
+      openBackup({ ...deps, scratchDir }, inspection, base)
+        .then((replayer) => replayer.detach())
+        .then(settle, settle);
+    });
+    disk.rename(downloaded, path);
+  } finally {
+    removeQuietly(disk, scratchDir);
+  }
+  const [commit] = readCommits(disk, path);
+  if (commit === undefined || !belongsToLog(inspection, commit)) {
+    throw new Error(`the WAL does not continue the backup at entry ${commit?.appliedIndex}`);
+  }
+}
+
+async function openBackup(
+  deps: RebuildDeps & { readonly scratchDir: string },
+  { wal }: Inspection,
+  base: Extract<Base, { kind: "backup" }>,
+): Promise<Replayer> {
+  if (deps.openBackups === undefined) throw new Error("no backup destination is configured");
+  const source = await deps.openBackups();
+  const timelines = await readCatalog(source);
+  const name = basename(base.path ?? "");
+  const last = timelines.flatMap(({ backups }) => backups).find((backup) => backup.name === name);
+  const timeline = timelines.find(({ id }) => id === base.timeline);
+  // The timeline may be left over from a time when continuous backup was on.
+  if (last !== undefined && (timeline === undefined || last.base === undefined)) {
+    return Replayer.open({ ...deps, source }, last);
+  }
+  if (timeline === undefined) throw new Error("the destination has no backup of this history");
+  // The archive has to supply only what precedes the last unbroken part of the WAL.
+  const run = wal.runs.find(({ firstIndex }) => reachFrom(wal, firstIndex) === wal.lastIndex);
+  const full = timeline.backups.findLast(({ index }) => index <= wal.lastIndex);
+  const index = Math.max(run?.firstIndex ?? wal.lastIndex, full?.index ?? 0);
+  return recoverToIndex({ ...deps, source, onBadFile() {} }, timeline, index);
+}

@@ -1,0 +1,387 @@
+// Reads what is left of a damaged WAL. read-log.ts stops at the first bad record. This module
+// resumes after it, which is possible because every record stores the running CRC.
+//
+// A "hole" is a stretch of unreadable records. It may have held anything: entries, a vote, or
+// entries that overwrote earlier ones. Later records limit what it can have changed:
+//
+// - A hard state supersedes all earlier ones, so one after the hole restores the term and the vote.
+// - An entry discards all entries from its index on, so one after the hole restores the log's end.
+// - An entry before the hole is still part of the log if it was committed by then, or if it has the
+//   term of the first entry after the hole, because a leader never overwrites its own entries.
+//
+// The scan keeps only the positions of the entries, so its memory does not grow with their size.
+
+import { STEP_US, type Steps } from "../../base/job.ts";
+import type { Disk } from "../../io/io.ts";
+import type { HardState } from "../../wire/generated/messages/raft.ts";
+import { decodeSnapshot } from "../../wire/generated/messages/record.ts";
+import { ProtoError } from "../../wire/protobuf/reader.ts";
+import {
+  decodeState,
+  EntryFields,
+  NO_HEADER,
+  SegmentReader,
+  type WalSnapshot,
+  type WalTail,
+  WINDOW_BYTES,
+} from "./read-log.ts";
+import { RecordType, type WalEntry } from "./record.ts";
+import { hasWal, listSegments, type SegmentName, WalError } from "./segment.ts";
+
+/** How far every startup looks past the end of the log. The whole segment would take 30 ms. */
+const LOOKAHEAD_BYTES = 2 * WINDOW_BYTES;
+const MISSING_RECORDS = "records that had been synced are missing (unexpected EOF)";
+
+/** Consecutive entries of one term that can be read in one pass over one segment. */
+interface EntryRun {
+  readonly firstIndex: number;
+  lastIndex: number;
+  readonly term: number;
+  readonly path: string;
+  /** The offset of the first entry's record, and the running CRC before it. */
+  readonly offset: number;
+  readonly crc: number;
+}
+
+export interface WalScan {
+  readonly metadata: Uint8Array | undefined;
+  /** The last readable hard state. */
+  readonly hardState: HardState | undefined;
+  /** The readable records of committed snapshots, in ascending order. */
+  readonly snapshots: readonly WalSnapshot[];
+  /** The readable entries, in ascending order and possibly with gaps. */
+  readonly runs: readonly Readonly<EntryRun>[];
+  /** The index of the last readable entry or snapshot. */
+  readonly lastIndex: number;
+  /** The first hole of each damaged segment. Startup does not read one that `isObsolete`. */
+  readonly holes: readonly { readonly error: WalError; readonly isObsolete: boolean }[];
+  /** False if the segment with the newest snapshot's entry is gone. Startup begins to read there. */
+  readonly hasStartSegment: boolean;
+  /** False if a hole may have held the latest vote or the last entries. */
+  readonly isEndIntact: boolean;
+  /** Where the last write begins to be incomplete, if a crash can explain that. */
+  readonly tornOffset: number | undefined;
+  /** True if the log may have begun with a restored database instead of an empty one. */
+  readonly mayBeRestored: boolean;
+}
+
+/**
+ * Scans all segments without locking or changing them. The entries up to `appliedIndex` are known
+ * to have been durable, so their absence is never taken for a torn write.
+ * @throws an I/O error
+ */
+export function* scanWal(disk: Disk, directory: string, appliedIndex = 0): Steps<WalScan> {
+  const segments = hasWal(disk, directory) ? listSegments(disk, directory) : [];
+  const scanner = new Scanner(appliedIndex);
+  for (const segment of segments) {
+    const path = `${directory}/${segment.name}`;
+    const file = disk.open(path, { mode: "read" });
+    try {
+      const isLast = segment === segments.at(-1);
+      const reader = new SegmentReader({ file, isLast, crc: 0, verifyEntries: true });
+      yield* scanner.scan(reader, { ...segment, path, isLast });
+    } finally {
+      file.close();
+    }
+  }
+  return scanner.result(segments);
+}
+
+/** Returns the term of a readable entry or snapshot. */
+export function termAt(scan: Pick<WalScan, "runs" | "snapshots">, at: number): number | undefined {
+  const run = scan.runs.findLast(({ firstIndex }) => firstIndex <= at);
+  if (run !== undefined && at <= run.lastIndex) return run.term;
+  return scan.snapshots.find(({ index }) => index === at)?.term;
+}
+
+/** Returns the index that a replay reaches from a state at `index`, before a gap or the end. */
+export function reachFrom({ runs }: WalScan, index: number): number {
+  let reached = index;
+  for (const { firstIndex, lastIndex } of runs) {
+    if (firstIndex <= reached + 1) reached = Math.max(reached, lastIndex);
+  }
+  return reached;
+}
+
+/**
+ * Yields copies of the readable entries in (`after`, `last`], skipping any gaps.
+ * @throws WalError if a segment has changed since the scan, or an I/O error
+ */
+export function* readEntries(
+  disk: Disk,
+  { runs }: WalScan,
+  { after, last }: { readonly after: number; readonly last: number },
+): Generator<WalEntry, void> {
+  const entry = new EntryFields();
+  for (const run of runs) {
+    if (run.lastIndex <= after || run.firstIndex > last) continue;
+    const file = disk.open(run.path, { mode: "read" });
+    try {
+      const reader = new SegmentReader({ file, isLast: false, crc: run.crc, verifyEntries: true });
+      reader.offset = run.offset;
+      for (let index = run.firstIndex; index <= Math.min(run.lastIndex, last); ) {
+        const isRecord = reader.next() === "record";
+        if (isRecord && reader.type !== RecordType.Entry) continue;
+        if (!isRecord || !entry.read(reader) || entry.index !== index) {
+          throw reader.corruptionError(`entry ${index} has disappeared`);
+        }
+        const { type, term, dataStart, dataEnd } = entry;
+        if (index > after)
+          yield { type, term, index, data: reader.bytes.slice(dataStart, dataEnd) };
+        index++;
+      }
+    } finally {
+      file.close();
+    }
+  }
+}
+
+/**
+ * Checks that at most one incomplete write follows `tail`, so that the rest may be discarded.
+ * @throws WalError if the apparent end of the log is a hole
+ */
+export function* checkTail(disk: Disk, directory: string, tail: WalTail, lastIndex: number): Steps {
+  const file = disk.open(`${directory}/${tail.segment.name}`, { mode: "read" });
+  try {
+    const reader = new SegmentReader({ file, isLast: true, crc: tail.crc, verifyEntries: true });
+    if (reader.isZero(tail.offset, tail.offset + LOOKAHEAD_BYTES)) return;
+    if (yield* hasLaterWrite(reader, tail.offset, lastIndex)) {
+      throw new WalError(file.path, tail.offset, MISSING_RECORDS);
+    }
+  } finally {
+    file.close();
+  }
+}
+
+/**
+ * Reports whether another write began after the one that is incomplete at `offset`, which proves
+ * that the disk had acknowledged the incomplete one. In etcd too, a hard state that follows an entry
+ * is the last record before a sync. `lastIndex` is the last entry before `offset`.
+ */
+function* hasLaterWrite(reader: SegmentReader, offset: number, lastIndex: number): Steps<boolean> {
+  const entry = new EntryFields();
+  let hasEntry = false;
+  let hasWriteEnded = false;
+  for (let at = offset; yield* reader.resumeAfter(at); at = reader.recordOffset) {
+    let followsState = false;
+    try {
+      while (reader.next() === "record") {
+        if (hasWriteEnded) return true;
+        if (reader.type === RecordType.Entry && entry.read(reader)) {
+          // The skipped entries are in the hole, so they preceded the hard state.
+          if (followsState && entry.index > lastIndex + 1) return true;
+          hasEntry = true;
+        }
+        followsState = reader.type === RecordType.State;
+        hasWriteEnded = hasEntry && followsState;
+      }
+    } catch (error) {
+      if (!(error instanceof WalError || error instanceof ProtoError)) throw error;
+    }
+  }
+  return false;
+}
+
+interface ScannedSegment extends SegmentName {
+  readonly path: string;
+  readonly isLast: boolean;
+}
+
+class Scanner {
+  readonly #appliedIndex: number;
+  readonly #entry = new EntryFields();
+  readonly #runs: EntryRun[] = [];
+  readonly #snapshots: WalSnapshot[] = [];
+  /** By the segment's sequence number. */
+  readonly #holes = new Map<number, WalError>();
+  #metadata: Uint8Array | undefined;
+  #hardState: HardState | undefined;
+  /** The run that the next entry may extend. */
+  #openRun: EntryRun | undefined;
+  /** etcd records a leader's snapshot before the hard state that makes it valid. */
+  #uncommittedSnapshot: WalSnapshot | undefined;
+  #previous: { readonly segment: ScannedSegment; readonly crc: number } | undefined;
+  #lastIndex = 0;
+  /** The entries in `#runs` up to this index can no longer be overwritten. */
+  #settledIndex = 0;
+  #isVoteKnown = true;
+  #isLastIndexKnown = true;
+  #mayBeRestored = false;
+  #tornOffset: number | undefined;
+  /** True until the current segment has had an entry or a hole. */
+  #isInHeader = true;
+
+  constructor(appliedIndex: number) {
+    this.#appliedIndex = appliedIndex;
+  }
+
+  *scan(reader: SegmentReader, segment: ScannedSegment): Steps {
+    this.#openRun = undefined;
+    this.#isInHeader = true;
+    for (;;) {
+      const hole = yield* this.#readToHole(reader, segment);
+      if (hole === undefined) break;
+      this.#addHole(segment, hole);
+      this.#isInHeader = false;
+      if (!(yield* reader.resumeAfter(hole.offset!))) break;
+    }
+    this.#previous = { segment, crc: reader.crc };
+  }
+
+  result(segments: readonly SegmentName[]): WalScan {
+    const commit = this.#hardState?.commit ?? 0;
+    const snapshots = this.#snapshots
+      .filter(({ index }) => index <= commit)
+      .sort((left, right) => left.index - right.index);
+    const startIndex = snapshots.at(-1)?.index ?? 0;
+    const start = segments.findLast(({ firstIndex }) => firstIndex <= startIndex)?.sequence ?? -1;
+    return {
+      metadata: this.#metadata,
+      hardState: this.#hardState,
+      snapshots,
+      runs: this.#runs,
+      lastIndex: this.#lastIndex,
+      holes: [...this.#holes].map(([sequence, error]) => ({ error, isObsolete: sequence < start })),
+      hasStartSegment: start >= 0,
+      isEndIntact: segments.length > 0 && this.#isVoteKnown && this.#isLastIndexKnown,
+      tornOffset: this.#tornOffset,
+      mayBeRestored: this.#mayBeRestored,
+    };
+  }
+
+  /** Returns undefined at the end of the segment. */
+  *#readToHole(reader: SegmentReader, segment: ScannedSegment): Steps<WalError | undefined> {
+    let count = reader.offset === 0 ? 0 : Infinity;
+    try {
+      let pauseAt = reader.offset + WINDOW_BYTES;
+      for (let { crc } = reader; reader.next() === "record"; crc = reader.crc) {
+        this.#addRecord(reader, segment, crc);
+        count++;
+        if (reader.offset < pauseAt) continue;
+        pauseAt = reader.offset + WINDOW_BYTES;
+        yield STEP_US;
+      }
+    } catch (error) {
+      if (error instanceof ProtoError) return reader.corruptionError("malformed record");
+      if (error instanceof WalError) return error;
+      throw error;
+    }
+    if (count < 2) return reader.corruptionError(NO_HEADER);
+    const { offset } = reader;
+    if (!(yield* reader.hasDataFrom(offset))) return undefined;
+    // A disk that has lost other parts of this segment gets no benefit of the doubt.
+    const mayBeTorn =
+      segment.isLast && !this.#holes.has(segment.sequence) && this.#lastIndex >= this.#appliedIndex;
+    if (!mayBeTorn || (yield* hasLaterWrite(reader, offset, this.#lastIndex))) {
+      return new WalError(segment.path, offset, MISSING_RECORDS);
+    }
+    this.#tornOffset = offset;
+    return undefined;
+  }
+
+  #addHole({ sequence }: SegmentName, error: WalError): void {
+    if (!this.#holes.has(sequence)) this.#holes.set(sequence, error);
+    this.#isVoteKnown = this.#isLastIndexKnown = false;
+    this.#openRun = undefined;
+    // The marks of a restore follow the entries of term 1.
+    if (this.#runs.at(-1)?.term === 1) this.#mayBeRestored = true;
+  }
+
+  /** `crc` is the running CRC before the record. @throws WalError, ProtoError */
+  #addRecord(reader: SegmentReader, segment: ScannedSegment, crc: number): void {
+    const { type, bytes, dataStart, dataEnd, recordOffset } = reader;
+    // The metadata follows the CRC record, which always takes this much with its padding.
+    const isSecond = recordOffset === 16;
+    if (
+      (recordOffset === 0) !== (type === RecordType.Crc) ||
+      isSecond !== (type === RecordType.Metadata)
+    ) {
+      throw reader.corruptionError("misplaced record");
+    }
+    if (type === RecordType.Crc) this.#checkContinuity(segment, reader.crc);
+    else if (type === RecordType.Entry) this.#addEntry(reader, segment.path, crc);
+    else if (type === RecordType.State) this.#addState(decodeState(reader));
+    else if (type === RecordType.Snapshot) {
+      this.#addSnapshot(decodeSnapshot(bytes, dataStart, dataEnd), segment);
+    } else if (type === RecordType.Metadata) this.#addMetadata(bytes.slice(dataStart, dataEnd));
+    else throw reader.corruptionError(`unknown record type ${type}`);
+  }
+
+  #addMetadata(metadata: Uint8Array): void {
+    // Another member's segments are no source of entries.
+    if (Buffer.compare(this.#metadata ?? metadata, metadata) !== 0) this.#runs.length = 0;
+    this.#metadata = metadata;
+  }
+
+  #checkContinuity({ sequence }: SegmentName, crc: number): void {
+    if (this.#previous === undefined) return;
+    const { segment } = this.#previous;
+    const isNext = sequence === segment.sequence + 1;
+    if (isNext && crc === this.#previous.crc) return;
+    const reason = isNext
+      ? "the next segment does not continue it (walpb: crc mismatch)"
+      : `the segment with sequence ${segment.sequence + 1} is missing`;
+    this.#addHole(segment, new WalError(segment.path, undefined, reason));
+  }
+
+  #addEntry(reader: SegmentReader, path: string, crc: number): void {
+    if (!this.#entry.read(reader)) throw reader.corruptionError("malformed entry record");
+    const { index, term } = this.#entry;
+    if (this.#openRun?.term === term && this.#openRun.lastIndex === index - 1) {
+      this.#openRun.lastIndex = index;
+    } else {
+      this.#truncateTo(index - 1);
+      const followsGap = !this.#isLastIndexKnown || index > this.#lastIndex + 1;
+      if (followsGap && this.#runs.at(-1)?.term !== term) this.#truncateTo(this.#settledIndex);
+      const offset = reader.recordOffset;
+      this.#openRun = { firstIndex: index, lastIndex: index, term, path, offset, crc };
+      this.#runs.push(this.#openRun);
+    }
+    this.#lastIndex = index;
+    this.#isLastIndexKnown = true;
+    this.#isInHeader = false;
+  }
+
+  #addState(state: HardState): void {
+    this.#hardState = state;
+    this.#isVoteKnown = true;
+    // Only a restore votes in term 1.
+    if (state.term === 1 && state.vote !== 0n) this.#mayBeRestored = true;
+    this.#applySnapshotIfCommitted();
+    // In a header, the commit index may belong to a snapshot that is about to replace the log.
+    if (this.#isLastIndexKnown && !this.#isInHeader) this.#settledIndex = state.commit;
+  }
+
+  #addSnapshot(snapshot: WalSnapshot, { firstIndex }: SegmentName): void {
+    this.#snapshots.push(snapshot);
+    if (snapshot.term === 1) this.#mayBeRestored = true;
+    this.#uncommittedSnapshot = snapshot;
+    this.#applySnapshotIfCommitted();
+    // `Wal.resetToSnapshot` has written this header.
+    if (this.#isInHeader && snapshot.index === firstIndex) {
+      this.#truncateTo(firstIndex);
+      this.#lastIndex = firstIndex;
+      this.#isLastIndexKnown = true;
+    }
+  }
+
+  /** A snapshot that is not part of the log came from the leader, and has replaced the log. */
+  #applySnapshotIfCommitted(): void {
+    if (this.#uncommittedSnapshot === undefined) return;
+    const { index, term } = this.#uncommittedSnapshot;
+    if (index > (this.#hardState?.commit ?? 0)) return;
+    this.#uncommittedSnapshot = undefined;
+    const loggedTerm = termAt({ runs: this.#runs, snapshots: [] }, index) ?? term;
+    if (index <= this.#lastIndex && loggedTerm === term) return;
+    if (this.#runs.at(-1)?.term !== term) this.#truncateTo(Math.min(this.#settledIndex, index - 1));
+    this.#lastIndex = index;
+  }
+
+  #truncateTo(index: number): void {
+    const runs = this.#runs;
+    while (runs.length > 0 && runs.at(-1)!.firstIndex > index) runs.pop();
+    const last = runs.at(-1);
+    if (last !== undefined) last.lastIndex = Math.min(last.lastIndex, index);
+    this.#openRun = undefined;
+  }
+}
