@@ -355,20 +355,6 @@ tests:
               summary: n1 would fail to start, or split the cluster, if it were restarted.
               runbook_url: docs/runbooks/unsafe-restart.md
 
-  - name: an application stops reaching the cluster
-    interval: 1m
-    input_series:
-      - { series: 'quorate_lost_applications{job="etcd", instance="n1"}', values: 0x4 1x10 }
-    alert_rule_test:
-      - { alertname: EtcdApplicationLost, eval_time: 4m }
-      - alertname: EtcdApplicationLost
-        eval_time: 7m
-        exp_alerts:
-          - exp_labels: { job: etcd, severity: warning }
-            exp_annotations:
-              summary: An application has stopped reaching the cluster. "etcdctl status" names it.
-              runbook_url: docs/runbooks/locked-out-client.md
-
   - name: some reads time out
     interval: 1m
     input_series:

@@ -73,13 +73,6 @@ groups:
         annotations:
           summary: A client that used to work is being rejected. "etcdctl status" names it.
           runbook_url: docs/runbooks/locked-out-client.md
-      - alert: EtcdApplicationLost
-        expr: max by (job) (quorate_lost_applications) > 0
-        for: 1m
-        labels: { severity: warning }
-        annotations:
-          summary: An application has stopped reaching the cluster. "etcdctl status" names it.
-          runbook_url: docs/runbooks/locked-out-client.md
       - alert: EtcdRestartUnsafe
         expr: quorate_restart_risks > 0
         for: 5m

@@ -99,7 +99,6 @@ const JOBS: readonly Job[] = [
   { name: "auto-join", command: `${E2E} auto-join` },
   { name: "mixed-soak", command: `${E2E} mixed-soak 5` },
   { name: "outages", command: `${E2E} outages 10` },
-  { name: "firewall", command: `${E2E} firewall`, needs: { ...IPROUTE, nft: "nftables" } },
   { name: "churn", command: `${E2E} churn` },
   { name: "corruption", command: `${E2E} corruption 20` },
   { name: "continuous-backup", command: `${E2E} continuous-backup`, needs: { age: "age" } },

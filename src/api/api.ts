@@ -127,7 +127,6 @@ function serviceMethods(member: Member): [string, Method][] {
       leases: state.leases,
       leaseClock: member.leaseClock,
       leaseForwarding: member.leaseForwarding,
-      applications: member.usage.applications,
       nextLeaseId,
     }),
     ...lockMethods(lockBackend, locks),

@@ -49,7 +49,6 @@ class Harness {
       options: { maxRequestBytes: 1024 },
       rateLimiter: this.limiter,
       clients: new ClientTable(),
-      applications: { onWrite() {}, onRevoke() {} },
       availability: { hasLeader: true },
       auth: AUTH,
     } as never);

@@ -47,7 +47,6 @@ import type { ProcessStats } from "../server/health/resources.ts";
 import type { Member } from "../server/member/member.ts";
 import type { MemberStatus } from "../server/member/status.ts";
 import { GRPC_OVERHEAD_BYTES } from "../server/options.ts";
-import type { Applications } from "../server/usage/applications.ts";
 import { identify } from "../server/usage/client-identity.ts";
 import type { ClientSelector, RestartRisk } from "../wire/generated/messages/quorate.ts";
 import {
@@ -141,7 +140,6 @@ export class ClientPorts {
   #isSuspended = false;
   #status: MemberStatus | undefined;
   #lockouts: Lockouts | undefined;
-  #applications: Applications | undefined;
   readonly #supervisor: string;
 
   constructor(deps: ClientPortsDeps) {
@@ -237,7 +235,6 @@ export class ClientPorts {
     };
     this.#status = member.status;
     this.#lockouts = member.lockouts;
-    this.#applications = member.usage.applications;
     member.status.isJoining = true;
     this.#statusTimer = clock.after(STATUS_DELAY_MS, () => {
       // A member that joins an existing cluster has no member list until the leader replicates it.
@@ -369,7 +366,6 @@ export class ClientPorts {
           identify: () => clientOf(remoteAddressOf(socket), commonNameOf(certificate)),
         });
       },
-      onTimeout: (address: string) => this.#applications?.onConnectionTimeout(address),
       onRejected: (rejected: RejectedConnection) => {
         this.#audit?.connectionRejected(rejected);
         const { fingerprint: proof, remoteAddress, commonName, reason } = rejected;

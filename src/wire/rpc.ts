@@ -37,8 +37,6 @@ export class ClientInfo {
    */
   lastWriteRow: object | null = null;
   lastReadRow: object | null = null;
-  /** Caches the entry of the latest write or lease renewal in server/usage/applications.ts. */
-  lastApplication: object | null = null;
   /**
    * The instance that represents the whole connection. Use it as the key for per-connection state.
    */

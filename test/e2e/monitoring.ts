@@ -31,7 +31,6 @@ const BASELINE_MS = 5000;
 const ALERT_TIMEOUT_MS = 20 * 60_000;
 /** Only promtool tests these rules, which need a cgroup, a particular fault or a long wait. */
 const NOT_INJECTED = [
-  "EtcdApplicationLost",
   "EtcdBackupLost",
   "EtcdClientLockedOut",
   "EtcdClockSkew",

@@ -3,7 +3,6 @@ import type { Authentication } from "../../server/auth/authentication.ts";
 import type { LeaseClock } from "../../server/leases/clock.ts";
 import type { LeaseForwarding } from "../../server/leases/forwarding.ts";
 import type { ReadBarrier } from "../../server/replication/reads.ts";
-import type { Applications } from "../../server/usage/applications.ts";
 import type { Leases } from "../../state/lease/leases.ts";
 import type { ServiceContext } from "../common/context.ts";
 
@@ -18,7 +17,6 @@ export interface Lessor extends ServiceContext {
   readonly leaseClock: LeaseClock;
   /** Sends renewals and TTL queries to the leader. */
   readonly leaseForwarding: LeaseForwarding;
-  readonly applications: Pick<Applications, "onRenewal">;
   /** Returns an unused positive lease ID. */
   nextLeaseId(): bigint;
 }

@@ -649,10 +649,6 @@ function symptomMetrics({ health, lockouts, metrics: { requests } }: Member): Me
         "Number of clients that this member used to accept and now keeps rejecting, up to 10.",
         () => lockouts.list().length,
       ],
-      quorate_lost_applications: [
-        "Number of applications that kept writing or renewing leases, and have stopped reaching the cluster in the last hour.",
-        () => health.applications().filter(({ lost }) => lost).length,
-      ],
       quorate_restart_risks: [
         "Number of reasons why restarting this member would fail or split the cluster.",
         () => health.restartRisks().length,

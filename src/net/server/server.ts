@@ -68,8 +68,6 @@ export interface ClientServerOptions {
   readonly onRejected?: ((rejected: RejectedConnection) => void) | undefined;
   /** Called for each connection whose client certificate has been verified. */
   readonly onClientCertificate?: TlsAcceptorOptions["onClientCertificate"];
-  /** Called for each connection that the kernel gives up on, because the client is unreachable. */
-  readonly onTimeout?: ((remoteAddress: string) => void) | undefined;
   /** With --listen-client-http-urls, those listeners serve "http" and the others serve "grpc". */
   readonly traffic?: "grpc+http" | "grpc" | "http" | undefined;
   /**
@@ -83,8 +81,6 @@ export interface ClientServerOptions {
 const CLOSE_POLL_MS = 20;
 /** How long `startShedding` lets clients act on the GOAWAY before it closes their connections. */
 const SHED_GRACE_MS = 250;
-/** After an ICMP error, the kernel reports a timeout as EHOSTUNREACH or ENETUNREACH. */
-const TIMEOUT_CODES: ReadonlySet<unknown> = new Set(["ETIMEDOUT", "EHOSTUNREACH", "ENETUNREACH"]);
 
 export class ClientServer {
   readonly acceptedConnections: Counter = new Counter();
@@ -294,7 +290,7 @@ export class ClientServer {
   // ── Connections ──
 
   #onSocket(socket: Socket, endpoint: ListenAddress): void {
-    this.#destroyOnError(socket);
+    socket.on("error", () => socket.destroy());
     const network = clientNetworkOf(socket.remoteAddress);
     this.#sockets.add(network, socket);
     if (this.#sockets.size > this.#limits.maxConnections) {
@@ -319,15 +315,6 @@ export class ClientServer {
     });
   }
 
-  #destroyOnError(socket: Socket): void {
-    // A socket that has failed no longer knows its address.
-    const address = remoteAddressOf(socket);
-    socket.on("error", ({ code }: NodeJS.ErrnoException) => {
-      if (TIMEOUT_CODES.has(code)) this.#options.onTimeout?.(address);
-      socket.destroy();
-    });
-  }
-
   #acceptTls(socket: Socket, endpoint: ListenAddress, bytes: Buffer): void {
     if (!endpoint.acceptsTls || this.#tls === null) {
       socket.destroy();
@@ -338,7 +325,7 @@ export class ClientServer {
 
   /** Called after the TLS handshake. The protocol is sniffed because not every client uses ALPN. */
   #onSecure(socket: TLSSocket): void {
-    this.#destroyOnError(socket);
+    socket.on("error", () => socket.destroy());
     this.#sniff(socket, (protocol, bytes) => this.#serve(socket, protocol, bytes));
   }
 

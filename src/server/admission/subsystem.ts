@@ -6,7 +6,6 @@ import type { MemberCore } from "../core.ts";
 import { debtAllowanceBytes } from "../options.ts";
 import type { CachedTime } from "../replication/applier.ts";
 import type { ReplicationSubsystem } from "../replication/subsystem.ts";
-import type { Applications } from "../usage/applications.ts";
 import type { ClientTable } from "../usage/client-table.ts";
 import type { WatchScheduler } from "../watch-scheduler.ts";
 import { Admission, type Availability, maxUncommittedBytes } from "./admission.ts";
@@ -43,7 +42,6 @@ interface AdmissionSubsystemDeps {
   readonly status: Availability;
   readonly time: CachedTime;
   readonly clients: ClientTable;
-  readonly applications: Applications;
   readonly watchScheduler: WatchScheduler;
   readonly processMemory: ProcessMemory | undefined;
   readonly compactionDebtBytes: () => number;
@@ -95,7 +93,6 @@ export function createAdmission(
     reads,
     proposals,
     clients: deps.clients,
-    applications: deps.applications,
     rateLimiter,
     prefixQuotas,
     spaceAlarm,

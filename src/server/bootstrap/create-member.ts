@@ -215,7 +215,6 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     status,
     time,
     clients: usage.clients,
-    applications: usage.applications,
     watchScheduler,
     processMemory: deps.memory,
     compactionDebtBytes: () => maintenance.compactor.measureDebt(),

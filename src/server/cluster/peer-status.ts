@@ -165,17 +165,14 @@ export class PeerStatus {
 
   *#pollPeriodically(): Task {
     const { clock, members } = this.#deps;
-    // The first poll is immediate, because a rolling restart can take only seconds, and would
-    // otherwise erase what the members know about applications (usage/applications.ts).
-    //
-    // Later polls stay out of step with the consistency check. Beside an etcd member, it follows
-    // its requests with one for HashKV, and either that or this poll would open another connection.
+    // Stay out of step with the consistency check. Beside an etcd member, it follows its periodic
+    // requests with one for HashKV, and either that or this poll would open another connection.
     for (let delayMs = POLL_INTERVAL_MS / 2; ; delayMs = POLL_INTERVAL_MS) {
+      yield* sleep(clock, delayMs);
       yield* this.#poll(this.#peers(), { timeoutMs: PERIODIC_TIMEOUT_MS, isPeriodic: true });
       for (const id of this.#lastContacts.keys()) {
         if (members.find(id) === undefined) this.#lastContacts.delete(id);
       }
-      yield* sleep(clock, delayMs);
     }
   }
 

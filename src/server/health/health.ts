@@ -25,7 +25,6 @@ import type { Backend } from "../../storage/backend.ts";
 import { checksumText } from "../../storage/checksum.ts";
 import { Errors } from "../../wire/errors.ts";
 import type {
-  Application,
   ArchiveHealth,
   BackupHealth,
   Certificate,
@@ -110,7 +109,7 @@ export interface HealthSources {
   readonly integrity: Pick<IntegritySubsystem, "report" | "consistency">;
   readonly snapshots: Pick<SnapshotSubsystem, "report">;
   readonly maintenance: Pick<MaintenanceSubsystem, "report">;
-  readonly usage: Pick<UsageMonitor, "timeSeries" | "currentSizes" | "uptimeMs" | "applications">;
+  readonly usage: Pick<UsageMonitor, "timeSeries" | "currentSizes" | "uptimeMs">;
   readonly events: Pick<EventLog, "timesOf" | "list">;
   readonly lockouts: Pick<Lockouts, "list">;
   readonly backups: BackupStatus | undefined;
@@ -279,7 +278,6 @@ export class Health {
       requests: this.#requestWindow.recent(this.#deps.metrics.requests.totals()),
       stalls: this.stalls(),
       lockedOutClients: this.#deps.lockouts.list(),
-      applications: this.applications(),
       restartRisks: this.restartRisks(stats),
       recentCrashes: this.recentCrashes(),
       trustedCas: stats?.trustedCas ?? [],
@@ -305,21 +303,6 @@ export class Health {
 
   followerLags(): FollowerLag[] {
     return this.#deps.followerLag.report();
-  }
-
-  /** Returns the applications of the whole cluster, as far as the peers have reported them. */
-  applications(): Application[] {
-    const { usage, state, memberId, peerStatus, clock } = this.#deps;
-    let isComplete = true;
-    for (const { id, isLearner } of state.members.all()) {
-      if (id === memberId || isLearner) continue;
-      const { report, atMs = 0 } = peerStatus.lastContact(id) ?? {};
-      if (report !== undefined) usage.applications.merge(report.applications, atMs);
-      isComplete &&= report !== undefined && clock.monotonicMs() - atMs < MAX_REPORT_AGE_MS;
-    }
-    const applications = usage.applications.report();
-    // An application may have moved to a member that runs etcd or is not responding.
-    return isComplete ? applications : applications.map((one) => ({ ...one, lost: false }));
   }
 
   stalls(): Stalls {

@@ -7,7 +7,6 @@
 import { basename } from "node:path/posix";
 import type { PeerErrorKind } from "../../io/peer-error.ts";
 import type {
-  Application,
   ArchiveHealth,
   BackupHealth,
   Certificate,
@@ -112,17 +111,6 @@ const LOCKOUT: Rules<LockedOutClient> = {
   idleMs: "public",
 };
 
-const APPLICATION: Rules<Application> = {
-  user: adminsOnly(),
-  product: adminsOnly(),
-  address: adminsOnly(),
-  activeMs: "public",
-  idleMs: "public",
-  leaseMs: "public",
-  timedOut: "public",
-  lost: "public",
-};
-
 const RESTART_RISK: Rules<RestartRisk> = { kind: "public", error: ADMIN_ERROR };
 
 const MEMBER_REPORT: Rules<MemberReport> = {
@@ -171,8 +159,6 @@ const MEMBER_REPORT: Rules<MemberReport> = {
   stalls: "public",
   mostConnectedAddress: adminsOnly(),
   lockedOutClients: (list, audience) => list.map((item) => applyRules(LOCKOUT, item, audience)),
-  applications: (list, audience) =>
-    list.filter(({ lost }) => lost).map((item) => applyRules(APPLICATION, item, audience)),
   restartRisks: (list, audience) => list.map((item) => applyRules(RESTART_RISK, item, audience)),
 };
 

@@ -60,7 +60,6 @@ const DISRUPTIVE: readonly string[] = [
 /** The symptoms that carry their own explanation. */
 const SELF_EXPLANATORY: readonly string[] = [
   "client-locked-out",
-  "application-lost",
   "force-new-cluster",
   "tls-files-unusable",
 ];

@@ -7,7 +7,6 @@
 //   a member is not serving               stall-monitor.ts, the status poll
 //   requests are failing                  wire/request-outcomes.ts
 //   a client is locked out                auth/lockouts.ts
-//   an application is lost                usage/applications.ts
 //   a member would not survive a restart  the daemon, from its TLS files and flags
 //
 // A rule here states only what was measured. root-causes.ts adds what is known about the cause.
@@ -28,8 +27,6 @@ import { selectorText } from "../admission/throttle-keys.ts";
 import { type Cluster, groupBy, namesOf, serviceChecks } from "./observation.ts";
 import { isStall } from "./stall-monitor.ts";
 
-const LOOPBACK_URL = /\/\/(localhost|127\.[\d.]+|\[::1\]):/;
-
 export function findSymptoms(cluster: Cluster): Problem[] {
   const writes = writeSymptoms(cluster);
   return [
@@ -38,7 +35,6 @@ export function findSymptoms(cluster: Cluster): Problem[] {
     ...(writes.length > 0 ? [] : memberSymptoms(cluster)),
     ...requestSymptoms(cluster),
     ...lockoutSymptoms(cluster),
-    ...applicationSymptoms(cluster),
     ...restartSymptoms(cluster),
   ];
 }
@@ -173,37 +169,6 @@ function lockoutSummary({ client, credential }: LockedOutClient): string {
   const reason =
     credential === "permissions" ? "its requests are denied" : `its ${credential} is rejected`;
   return printable(`${name} is locked out, because ${reason}`);
-}
-
-function applicationSymptoms({ reporting, reporterId }: Cluster): Problem[] {
-  // The reporter has just merged the other members' tables into its own.
-  const { applications = [] } = reporting.find(({ id }) => id === reporterId)?.report ?? {};
-  const onLoopback = reporting.filter(({ clientUrls }) =>
-    clientUrls.some((url) => LOOPBACK_URL.test(url)),
-  );
-  return applications
-    .filter(({ lost }) => lost)
-    .map(({ user, product, address, idleMs, timedOut }) => {
-      const selector = selectorText({ user, certificateName: "", address: "", agent: product });
-      const name = selector === "" ? "an application" : `the application ${selector}`;
-      const origin = address === "" ? "" : `, from ${address}`;
-      const isRemote = address !== "" && !LOOPBACK_URL.test(`//${address}:`);
-      const details = [
-        `It last wrote or renewed a lease ${shortDurationText(idleMs)} ago${origin}. Since then, ${timedOut ? "its connection has timed out" : "its lease has run out"}.`,
-        ...(isRemote && onLoopback.length > 0
-          ? [
-              `Possible cause: a loopback address in --advertise-client-urls, on ${namesOf(onLoopback)}.`,
-            ]
-          : []),
-        "If no other problem explains this, read its log. If it was stopped on purpose, this warning clears after an hour.",
-      ];
-      return newProblem("application-lost", {
-        severity: "WARNING",
-        summary: printable(`${name} has stopped reaching the cluster`),
-        details: details.map(printable),
-        runbook: "locked-out-client",
-      });
-    });
 }
 
 function restartSymptoms({ reporting }: Cluster): Problem[] {

@@ -13,7 +13,6 @@ import type { Backend } from "../../storage/backend.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
 import type { MemberOptions } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
-import { Applications } from "./applications.ts";
 import { ClientActivity } from "./client-activity.ts";
 import { ClientTable } from "./client-table.ts";
 import { type SizeSample, TimeSeries } from "./time-series.ts";
@@ -68,7 +67,6 @@ export class UsageMonitor {
   readonly clients: ClientTable = new ClientTable();
   readonly timeSeries: TimeSeries = new TimeSeries();
   readonly activity: ClientActivity;
-  readonly applications: Applications;
   readonly #deps: UsageMonitorDeps;
   readonly #startedMs: number;
   readonly #previousCreates = new Float64Array(MAX_PREFIX_NODES);
@@ -86,7 +84,6 @@ export class UsageMonitor {
       deps.clock,
       deps.options.warningUnaryRequestMs,
     );
-    this.applications = new Applications(deps.clock);
     this.#startedMs = deps.clock.monotonicMs();
   }
 

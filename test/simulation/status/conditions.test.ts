@@ -362,21 +362,6 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
       }
     },
   },
-  "application-lost": {
-    description: "Patroni renewed its lease through m2, and stopped during a rolling restart.",
-    status: "DEGRADED",
-    inject: (cluster) => {
-      const clientInfo = new ClientInfo("10.0.0.21:40000", "", "Patroni/4.0.4 Python/3.11");
-      for (let round = 0; round < 8; round++) {
-        cluster.member(2).usage.applications.onRenewal(clientInfo, "patroni", 30);
-        cluster.world.runFor(10_000);
-      }
-      for (const id of [3, 2, 1]) {
-        cluster.restart(id, { clientUrls: ["https://127.0.0.1:2379"] });
-      }
-      cluster.world.runFor(45_000);
-    },
-  },
   "writes-stalled": {
     description: "m3 is down, and m2 answers heartbeats but receives no entries.",
     status: "CRITICAL",

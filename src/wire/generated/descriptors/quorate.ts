@@ -3,7 +3,6 @@
 export {
   ActivityRequest_DESCRIPTOR,
   ActivityResponse_DESCRIPTOR,
-  Application_DESCRIPTOR,
   ArchiveHealth_DESCRIPTOR,
   BackupHealth_DESCRIPTOR,
   BackupRequest_DESCRIPTOR,
