@@ -35,7 +35,7 @@ tests:
       - { series: 'quorate_requests_failed_total{job="etcd", instance="n1", type="write"}', values: 0x120 }
       - { series: 'quorate_requests_total{job="etcd", instance="n1", type="read"}', values: 0+1x120 }
       - { series: 'quorate_requests_failed_total{job="etcd", instance="n1", type="read"}', values: 0+1x120 }
-      - { series: 'quorate_stall_seconds{job="etcd", instance="n1", operation="commit"}', values: 0.1x120 }
+      - { series: 'quorate_wait_seconds{job="etcd", instance="n1", operation="commit"}', values: 0.1x120 }
       - { series: 'quorate_caught_up{job="etcd", instance="n1"}', values: 1x120 }
       - { series: 'quorate_locked_out_clients{job="etcd", instance="n1"}', values: 0x120 }
       - { series: 'quorate_restart_risks{job="etcd", instance="n1"}', values: 0x120 }
@@ -284,11 +284,11 @@ tests:
       - { series: 'up{job="etcd", instance="n2"}', values: 1x20 }
       - { series: 'up{job="etcd", instance="n3"}', values: 1x20 }
       - { series: 'etcd_server_is_leader{job="etcd", instance="n1"}', values: 1x20 }
-      - { series: 'quorate_stall_seconds{job="etcd", instance="n1", operation="commit"}', values: 0x9 60x10 }
-      - { series: 'quorate_stall_seconds{job="etcd", instance="n2", operation="commit"}', values: 60x20 }
-      - { series: 'quorate_stall_seconds{job="etcd", instance="n3", operation="apply"}', values: 0x14 60x5 }
+      - { series: 'quorate_wait_seconds{job="etcd", instance="n1", operation="commit"}', values: 0x9 60x10 }
+      - { series: 'quorate_wait_seconds{job="etcd", instance="n2", operation="commit"}', values: 60x20 }
+      - { series: 'quorate_wait_seconds{job="etcd", instance="n3", operation="apply"}', values: 0x14 60x5 }
     alert_rule_test:
-      - { alertname: EtcdWritesStalled, eval_time: 5m }
+      - { alertname: EtcdWritesNotCommitting, eval_time: 5m }
       - alertname: EtcdMemberNotServing
         eval_time: 5m
         exp_alerts:
@@ -296,7 +296,7 @@ tests:
             exp_annotations:
               summary: n2 has been failing its clients for 1m 0s.
               runbook_url: docs/runbooks/not-serving.md
-      - alertname: EtcdWritesStalled
+      - alertname: EtcdWritesNotCommitting
         eval_time: 12m
         exp_alerts:
           - exp_labels: { job: etcd, severity: critical }
@@ -322,16 +322,16 @@ tests:
       - { series: 'quorate_caught_up{job="etcd", instance="n1"}', values: 1 1 1 0 0 1 stale 0 stale 0 }
       - { series: 'quorate_caught_up{job="etcd", instance="n2"}', values: 0 0 1 1 1 1 stale 0 stale 0 }
     alert_rule_test:
-      - { alertname: EtcdWritesStalled, eval_time: 1m }
-      - { alertname: EtcdWritesStalled, eval_time: 4m }
-      - alertname: EtcdWritesStalled
+      - { alertname: EtcdWritesNotCommitting, eval_time: 1m }
+      - { alertname: EtcdWritesNotCommitting, eval_time: 4m }
+      - alertname: EtcdWritesNotCommitting
         eval_time: 7m
         exp_alerts: &crashLoop
           - exp_labels: { job: etcd, severity: critical }
             exp_annotations:
               summary: No member that Prometheus can scrape is committing writes.
               runbook_url: docs/runbooks/not-serving.md
-      - { alertname: EtcdWritesStalled, eval_time: 8m, exp_alerts: *crashLoop }
+      - { alertname: EtcdWritesNotCommitting, eval_time: 8m, exp_alerts: *crashLoop }
 
   - name: a locked-out client and an unusable certificate file
     interval: 1m

@@ -13,13 +13,13 @@ groups:
       # explain a symptom, or warn of a future one.
       - record: instance:quorate:not_committing
         expr: |
-          max by (job, instance) (quorate_stall_seconds{operation="commit"}) > 5 # threshold: maxStallSeconds
+          max by (job, instance) (quorate_wait_seconds{operation="commit"}) > 5 # threshold: maxWaitSeconds
           or max by (job, instance) (quorate_caught_up) == 0
-      - record: instance:quorate:stalled:seconds
+      - record: instance:quorate:waiting:seconds
         expr: |
-          max by (job, instance) (quorate_stall_seconds) > 5 # threshold: maxStallSeconds
+          max by (job, instance) (quorate_wait_seconds) > 5 # threshold: maxWaitSeconds
       # Members that are down or have just started count too, so that a crash loop cannot reset "for".
-      - alert: EtcdWritesStalled
+      - alert: EtcdWritesNotCommitting
         expr: |
           (count by (job) (instance:quorate:not_committing) or max by (job) (up{job=~".*etcd.*"}) == 0)
           unless on (job) (etcd_server_is_leader == 1 unless on (job, instance) instance:quorate:not_committing)
@@ -29,14 +29,14 @@ groups:
           summary: No member that Prometheus can scrape is committing writes.
           runbook_url: docs/runbooks/not-serving.md
       - alert: EtcdNoMemberServing
-        expr: count by (job) (instance:quorate:stalled:seconds) >= count by (job) (up == 1)
+        expr: count by (job) (instance:quorate:waiting:seconds) >= count by (job) (up == 1)
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: Every member that Prometheus can scrape is failing its clients.
           runbook_url: docs/runbooks/not-serving.md
       - alert: EtcdMemberNotServing
-        expr: instance:quorate:stalled:seconds
+        expr: instance:quorate:waiting:seconds
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -129,7 +129,7 @@ groups:
         expr: |
           max by (job) (increase(
             etcd_server_leader_changes_seen_total[15m] # threshold: leaderChangesWindowMinutes
-          )) > 3 # threshold: leaderChangesWarningCount
+          )) > 3 # threshold: leaderChangesNoticeCount
         labels: { severity: warning }
         annotations:
           summary: The leader has changed {{ $value | humanize }} times recently.
@@ -232,7 +232,7 @@ groups:
           runbook_url: docs/runbooks/stalled-disk.md
       - alert: EtcdMemberRepaired
         expr: |
-          time() - (quorate_last_repair_timestamp_seconds > 0) < 86400 # threshold: repairWarningSeconds
+          time() - (quorate_last_repair_timestamp_seconds > 0) < 86400 # threshold: repairNoticeSeconds
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has repaired its corrupted database. Check its disk and memory."
@@ -246,7 +246,7 @@ groups:
       - alert: EtcdResourceExhaustionImminent
         expr: |
           quorate_resource_exhaustion_seconds{kind!="prefix-quota"} < 86400 # threshold: exhaustionCriticalSeconds
-          and quorate_resource_usage_ratio >= 0.5 # threshold: exhaustionCriticalMinRatio
+          and quorate_resource_usage_ratio >= 0.5 # threshold: exhaustionMinRatio
         for: 10m
         labels: { severity: critical }
         annotations:

@@ -14,7 +14,7 @@ interface HealthThresholds {
    * How long commits, applies, reads or writes may wait or fail before that is a symptom. It
    * outlasts an election, and equals etcdctl's default timeout.
    */
-  readonly maxStallSeconds: number;
+  readonly maxWaitSeconds: number;
   /** The usage ratio that triggers a warning, because a burst could exhaust the resource. */
   readonly usageWarningRatio: number;
   /**
@@ -24,14 +24,14 @@ interface HealthThresholds {
   readonly exhaustionWarningSeconds: number;
   /**
    * The status is critical if a resource is projected to run out within this time, and its usage is
-   * above `exhaustionCriticalMinRatio`.
+   * above `exhaustionMinRatio`.
    */
   readonly exhaustionCriticalSeconds: number;
   /**
-   * Projected exhaustion is critical only above this usage, so that a short burst, such as an
-   * import into an empty store, does not page anyone.
+   * Projected exhaustion is only a notice below this usage, so that a short burst, such as an
+   * import into an empty store, does not alert anyone.
    */
-  readonly exhaustionCriticalMinRatio: number;
+  readonly exhaustionMinRatio: number;
   /**
    * The remaining certificate lifetime that triggers a warning. It is long because another team may
    * have to issue the new certificate.
@@ -55,19 +55,19 @@ interface HealthThresholds {
   /** Triggers a warning if the longest recent event-loop stall stays above this duration. */
   readonly stallWarningSeconds: number;
   /**
-   * More than this number of leader changes within `leaderChangesWindowMinutes` triggers a warning.
+   * More than this number of leader changes within `leaderChangesWindowMinutes` is a notice.
    * The health report does not count leadership transfers.
    */
-  readonly leaderChangesWarningCount: number;
+  readonly leaderChangesNoticeCount: number;
   readonly leaderChangesWindowMinutes: number;
   /**
-   * More than this number of crashes of one member within `restartsWindowMinutes` triggers a
-   * warning. For the same time after a restart, members may have different settings.
+   * More than this number of crashes in the cluster within `restartsWindowMinutes` triggers a
+   * warning for each member that has crashed more than once.
    */
   readonly restartsWarningCount: number;
   readonly restartsWindowMinutes: number;
-  /** How long a repair triggers a warning, so that one at night is still seen the next day. */
-  readonly repairWarningSeconds: number;
+  /** How long a repair is reported, so that one at night is still seen the next day. */
+  readonly repairNoticeSeconds: number;
   /**
    * More than this number of delayed probes of one peer within a minute triggers a warning. A
    * single outage counts once.
@@ -90,21 +90,21 @@ interface HealthThresholds {
 }
 
 export const THRESHOLDS: HealthThresholds = {
-  maxStallSeconds: 5,
+  maxWaitSeconds: 5,
   usageWarningRatio: 0.9,
   exhaustionWarningSeconds: 4 * DAY_SECONDS,
   exhaustionCriticalSeconds: DAY_SECONDS,
-  exhaustionCriticalMinRatio: 0.5,
+  exhaustionMinRatio: 0.5,
   certificateWarningSeconds: 30 * DAY_SECONDS,
   certificateCriticalSeconds: 12 * HOUR_SECONDS,
   raftLagWarningEntries: 10_000,
   walFsyncWarningSeconds: 0.1,
   stallWarningSeconds: 0.25,
-  leaderChangesWarningCount: 3,
+  leaderChangesNoticeCount: 3,
   leaderChangesWindowMinutes: 15,
   restartsWarningCount: 3,
   restartsWindowMinutes: 15,
-  repairWarningSeconds: DAY_SECONDS,
+  repairNoticeSeconds: DAY_SECONDS,
   linkDisruptionsWarningCount: 2,
   roundTripWarningSeconds: 0.1,
   starvationWarningRatio: 0.15,

@@ -11,59 +11,20 @@ import type {
   HealthReport,
   MemberHealth,
   MemberReport,
-  Problem,
   RequestCounts,
   Resource,
 } from "./generated/messages/quorate.ts";
-
-/** The pages in docs/runbooks that problems and alerts refer to. */
-export type Runbook =
-  | "backup-failed"
-  | "certificates"
-  | "clock-skew"
-  | "config-drift"
-  | "corrupted-member"
-  | "cpu-starvation"
-  | "database-space"
-  | "disk-space"
-  | "failed-requests"
-  | "locked-out-client"
-  | "member-down"
-  | "memory"
-  | "network"
-  | "no-fault-tolerance"
-  | "no-leader"
-  | "not-serving"
-  | "quorum-loss"
-  | "runaway-client"
-  | "slow-disk"
-  | "split-brain"
-  | "stalled-disk"
-  | "unsafe-restart";
-
-interface ProblemOptions extends Partial<Pick<Problem, "memberId" | "checks" | "fixes">> {
-  readonly severity: "WARNING" | "CRITICAL" | "UNKNOWN";
-  readonly summary: string;
-  readonly details: string[];
-  readonly runbook: Runbook | undefined;
-}
-
-export function newProblem(code: string, options: ProblemOptions): Problem {
-  return { code, memberId: 0n, checks: [], fixes: [], ...options, runbook: options.runbook ?? "" };
-}
+import { severityRank } from "./problem-table.ts";
 
 /** Sorts the problems, critical ones first, and derives the overall status and summary. */
 export function summarize(
   report: Pick<HealthReport, "members" | "faultTolerance" | "problems">,
 ): Pick<HealthReport, "status" | "summary" | "problems"> {
   const { members, faultTolerance } = report;
-  const problems = [
-    ...report.problems.filter(({ severity }) => severity === "CRITICAL"),
-    ...report.problems.filter(({ severity }) => severity !== "CRITICAL"),
-  ];
+  const problems = report.problems.toSorted((a, b) => severityRank(b) - severityRank(a));
   const voterCount = members.filter(({ role }) => role !== "learner").length;
   const [worst] = problems;
-  if (worst === undefined) {
+  if (worst === undefined || worst.severity === "NOTICE") {
     const summary =
       voterCount === 1
         ? "the cluster has a single voting member, so it cannot tolerate a failure."
@@ -164,11 +125,6 @@ export function settingDifferences(members: readonly MemberHealth[]): string[] {
       const values = [...namesByValue].map(([value, names]) => `${value} on ${listOf(names)}`);
       return printable(`--${flag} is ${values.join("; ")}`);
     });
-}
-
-/** Returns the reachable members that have restarted within `THRESHOLDS.restartsWindowMinutes`. */
-export function recentlyRestarted(members: readonly MemberHealth[]): MemberHealth[] {
-  return members.filter(({ reachable, report }) => reachable && (report?.recentRestarts ?? 0) > 0);
 }
 
 /** Returns "9s ago, revision 21, 20 keys" for the last good backup, or "none yet". */

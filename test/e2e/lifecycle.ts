@@ -157,7 +157,10 @@ const STEPS: Readonly<Record<string, Step>> = {
 
   async "runaway-client"(cluster, [n1]) {
     await cluster.hosts.runRunbook("runaway-client", "Throttle the client");
-    assert.match(await cluster.hosts.run(n1, "etcdctl status || true"), /^Throttles: +1 active/m);
+    assert.match(
+      await cluster.hosts.run(n1, "etcdctl status || true"),
+      /^NOTICE +a throttle is limiting/m,
+    );
     await cluster.hosts.diagnose("failed-requests");
     await cluster.hosts.runRunbook("runaway-client", "Remove the throttle");
   },

@@ -264,7 +264,7 @@ async function injectCriticalFaults(): Promise<void> {
   await cluster.members[2]!.stop();
   await untilFiring("EtcdNoQuorum", "a second member is killed");
   await untilFiring("EtcdNoLeader", "the last member steps down");
-  await untilFiring("EtcdWritesStalled", "the last member has no quorum");
+  await untilFiring("EtcdWritesNotCommitting", "the last member has no quorum");
   await untilFiring("EtcdNoMemberServing", "the last member has no quorum");
   for (const member of cluster.members.slice(1)) {
     cluster.isolate(member);

@@ -17,17 +17,17 @@ function valuesOf(page: string, prefix: string): number[] {
   return lines.map((line) => Number(line.slice(line.lastIndexOf(" "))));
 }
 
-function isStalled(page: string, labels = ""): boolean {
-  const seconds = valuesOf(page, `quorate_stall_seconds{${labels}`);
-  return seconds.some((value) => value > THRESHOLDS.maxStallSeconds);
+function isWaiting(page: string, labels = ""): boolean {
+  const seconds = valuesOf(page, `quorate_wait_seconds{${labels}`);
+  return seconds.some((value) => value > THRESHOLDS.maxWaitSeconds);
 }
 
 const isNotCommitting = (page: string): boolean =>
-  isStalled(page, 'operation="commit"') || valuesOf(page, "quorate_caught_up ")[0] === 0;
+  isWaiting(page, 'operation="commit"') || valuesOf(page, "quorate_caught_up ")[0] === 0;
 const isLeader = (page: string): boolean => valuesOf(page, "etcd_server_is_leader ")[0] === 1;
 
 export const CRITICAL_ALERTS: Readonly<Record<string, Condition>> = {
-  EtcdWritesStalled: {
+  EtcdWritesNotCommitting: {
     expr:
       '(count by (job) (instance:quorate:not_committing) or max by (job) (up{job=~".*etcd.*"}) == 0) ' +
       "unless on (job) " +
@@ -37,8 +37,8 @@ export const CRITICAL_ALERTS: Readonly<Record<string, Condition>> = {
       !pages.some((page) => isLeader(page) && !isNotCommitting(page)),
   },
   EtcdNoMemberServing: {
-    expr: "count by (job) (instance:quorate:stalled:seconds) >= count by (job) (up == 1)",
-    isMet: (pages) => pages.length > 0 && pages.every((page) => isStalled(page)),
+    expr: "count by (job) (instance:quorate:waiting:seconds) >= count by (job) (up == 1)",
+    isMet: (pages) => pages.length > 0 && pages.every((page) => isWaiting(page)),
   },
   EtcdNoQuorum: {
     expr: 'avg by (job) (up{job=~".*etcd.*"}) <= 0.5',

@@ -13,6 +13,7 @@ import { gatewayRoutes } from "../../src/net/gateway/gateway.ts";
 import { proxyCommands } from "../../src/proxy/commands.ts";
 import { ALL_RECORDS, type CorruptionPolicy } from "../../src/storage/local-record-table.ts";
 import { policyOf } from "../../src/wire/method-policy.ts";
+import { PROBLEMS } from "../../src/wire/problem-table.ts";
 import { FLAG_CASES } from "../../test/compat/flags/table.ts";
 import { ROOT } from "../paths.ts";
 
@@ -31,6 +32,7 @@ export async function referencePages(): Promise<Map<string, string>> {
     etcdutl: await commandBlocks([etcdutl().root]),
     proxies: await commandBlocks([proxyCommands]),
     metrics: metricsPage(),
+    problems: problemsPage(),
     "admin-api": adminApiPage(),
   };
   const files = new Map(
@@ -76,6 +78,21 @@ function policyText(policy: CorruptionPolicy<unknown>): string {
 function chartAlerts(): string {
   const text = readFileSync(join(ROOT, "deploy/alerts.yml"), "utf8");
   return `# Generated from deploy/alerts.yml by \`npm run gen:docs\`. Do not edit.\n\n${text}`;
+}
+
+function problemsPage(): string[] {
+  const source = read("src/wire/problem-table.ts");
+  const rows = Object.entries(PROBLEMS).map(([name, { severities, runbook, explains }]) => {
+    const meaning = new RegExp(`/\\*\\* (.*) \\*/\\n  "?${name}"?:`).exec(source)?.[1];
+    if (meaning === undefined) throw new Error(`the problem ${name} needs a one-line comment`);
+    const page = runbook && `[${runbook}](../runbooks/${runbook}.md)`;
+    return [code(name), severities.join(", "), meaning, page, explains.map(code).join(", ")];
+  });
+  return [
+    "# Problem codes",
+    "The problems that [`etcdctl status`](../guides/monitoring.md#etcdctl-status) reports. It omits those that another one explains.",
+    table(["Code", "Severity", "Meaning", "Runbook", "Explains"], rows),
+  ];
 }
 
 function flagsPage(): string[] {

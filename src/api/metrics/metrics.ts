@@ -7,12 +7,12 @@ import { Counter, type Family, Gauge } from "../../base/metrics.ts";
 import type { JobQueue } from "../../io/job-queue.ts";
 import type { Archiver } from "../../server/backup/archiver.ts";
 import type { Backups } from "../../server/backup/backups.ts";
-import { RESOURCE_ADVICE } from "../../server/health/problems.ts";
 import type { Member } from "../../server/member/member.ts";
 import { prefixRows } from "../../server/usage/usage.ts";
 import { COLUMN_COUNT, Column } from "../../state/accounting/prefix-tree.ts";
 import { idText } from "../../state/members.ts";
 import type { PeerLink, Resource } from "../../wire/generated/messages/quorate.ts";
+import { PROBLEMS, type ResourceKind } from "../../wire/problem-table.ts";
 import { alarmName } from "../common/alarm-name.ts";
 import {
   counters,
@@ -624,18 +624,18 @@ function symptomMetrics({ health, lockouts, metrics: { requests } }: Member): Me
   ];
   return [
     ...gauges({
-      quorate_stall_seconds: [
+      quorate_wait_seconds: [
         "How long this member's commits, applies, linearizable reads or writes have been waiting or failing, or it has been pausing repeatedly.",
         () => {
-          const { commitMs, applyMs, readMs, writeMs, pauseMs } = health.stalls();
-          const stalls = {
+          const { commitMs, applyMs, readMs, writeMs, pauseMs } = health.waits();
+          const waits = {
             commit: commitMs,
             apply: applyMs,
             read: readMs,
             write: writeMs,
             pause: pauseMs,
           };
-          return Object.entries(stalls).map(([operation, durationMs]) => ({
+          return Object.entries(waits).map(([operation, durationMs]) => ({
             labels: { operation },
             value: durationMs / 1000,
           }));
@@ -654,8 +654,8 @@ function symptomMetrics({ health, lockouts, metrics: { requests } }: Member): Me
         () => health.restartRisks().length,
       ],
       quorate_recent_crashes: [
-        "How often this member has started without a graceful shutdown in the last 15 minutes.",
-        () => health.recentCrashes(),
+        "How often this member has crashed or been killed in the last 15 minutes, since its last graceful restart.",
+        () => health.recentCrashes().length,
       ],
     }),
     ...counters({
@@ -680,7 +680,7 @@ function statusMetrics(member: Member): Metric[] {
       const value = read(resource);
       const labels = {
         kind: resource.kind,
-        runbook: RESOURCE_ADVICE[resource.kind]!.runbook,
+        runbook: PROBLEMS[resource.kind as ResourceKind].runbook,
         scope: printable(resource.scope),
         // A prefix can have a quota on both its bytes and its key count.
         unit: resource.unit,

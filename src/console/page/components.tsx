@@ -74,6 +74,7 @@ export function MissingMembers({
 export type Severity = "healthy" | "warning" | "critical" | "neutral";
 
 export function severityOf(level: string | undefined): Severity {
+  if (level === "NOTICE") return "neutral";
   if (level === "CRITICAL") return "critical";
   return level === "WARNING" || level === "DEGRADED" ? "warning" : "healthy";
 }

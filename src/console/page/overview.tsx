@@ -196,9 +196,7 @@ function BackupTile({ health }: { readonly health: HealthReport }) {
   });
   // The age is -1 if the member has no good backup.
   const [latest] = backups.filter(({ ageMs }) => ageMs >= 0).sort((a, b) => a.ageMs - b.ageMs);
-  const severity = backups.some(({ failing, lost_ago_ms }) => failing || toNumber(lost_ago_ms) > 0)
-    ? "warning"
-    : "healthy";
+  const severity = backups.some(({ failing }) => failing) ? "warning" : "healthy";
   if (latest === undefined) {
     return (
       <Tile label="Last backup" value={backups.length > 0 ? "None yet" : "Off"} severity={severity}>
@@ -274,7 +272,7 @@ function Members({ health: { members = [] } }: { readonly health: HealthReport }
 function Warnings({ health: { problems = [], members = [] } }: { readonly health: HealthReport }) {
   if (problems.length === 0) return null;
   return (
-    <Card title="Needs attention">
+    <Card title={problems[0]!.severity === "NOTICE" ? "Notices" : "Needs attention"}>
       {problems.map((problem) => (
         <Warning key={problem.summary} problem={problem} memberNames={members.map(memberName)} />
       ))}

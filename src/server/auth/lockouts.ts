@@ -158,7 +158,7 @@ function denialKey(user: string): string {
 }
 
 function isLockedOut({ credential, count, firstMs, lastMs, isSuperseded }: Rejections): boolean {
-  const isPersistent = lastMs - firstMs > 1000 * THRESHOLDS.maxStallSeconds;
+  const isPersistent = lastMs - firstMs > 1000 * THRESHOLDS.maxWaitSeconds;
   const minCount = credential === "permissions" ? MIN_DENIALS : MIN_REJECTIONS;
   return count >= minCount && isPersistent && !isSuperseded;
 }

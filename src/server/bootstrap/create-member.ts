@@ -151,7 +151,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     },
     onPublished: () => {
       recordJoinAfterRestore(dataDir.records, log);
-      health.stalls.onPublished();
+      health.waits.onPublished();
       deps.onReady();
     },
   });

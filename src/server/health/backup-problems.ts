@@ -2,17 +2,17 @@
 
 import { shortDurationText } from "../../base/duration-text.ts";
 import { printable } from "../../base/printable.ts";
-import type { BackupHealth, Problem } from "../../wire/generated/messages/quorate.ts";
-import { archiveText, backupText, displayName, newProblem } from "../../wire/health-report.ts";
+import type { BackupHealth } from "../../wire/generated/messages/quorate.ts";
+import { archiveText, backupText, displayName } from "../../wire/health-report.ts";
+import { type KnownProblem, newProblem } from "../../wire/problem-table.ts";
 import { type Cluster, serviceChecks } from "./observation.ts";
 
-export function lostBackupProblems(cluster: Cluster): Problem[] {
+export function lostBackupProblems(cluster: Cluster): KnownProblem[] {
   return cluster.reporting.flatMap((member) => {
     const { backup } = member.report;
     if (backup === undefined || backup.lostAgoMs === 0) return [];
     const name = displayName(member);
     return newProblem("backup-lost", {
-      severity: "WARNING",
       memberId: member.id,
       summary: `${name}'s backups have disappeared from the destination`,
       details: [
@@ -20,12 +20,11 @@ export function lostBackupProblems(cluster: Cluster): Problem[] {
         lastBackupText(name, backup),
       ],
       checks: serviceChecks(cluster, member, "logs"),
-      runbook: "backup-failed",
     });
   });
 }
 
-export function backupProblems(cluster: Cluster): Problem[] {
+export function backupProblems(cluster: Cluster): KnownProblem[] {
   return cluster.reporting.flatMap((member) => {
     const { backup } = member.report;
     if (backup?.failing !== true) return [];
@@ -34,7 +33,6 @@ export function backupProblems(cluster: Cluster): Problem[] {
     const failure =
       lastError === "" ? `${name}'s backup is overdue` : `${name}'s last backup failed`;
     return newProblem("backup-failed", {
-      severity: "WARNING",
       memberId: member.id,
       summary: uncheckedMs > 0 ? `${name} cannot check that its backups still exist` : failure,
       details: [
@@ -42,7 +40,6 @@ export function backupProblems(cluster: Cluster): Problem[] {
         lastBackupText(name, backup),
       ],
       checks: serviceChecks(cluster, member, "logs"),
-      runbook: "backup-failed",
     });
   });
 }
@@ -52,12 +49,11 @@ function lastBackupText(name: string, backup: BackupHealth): string {
   return `Last good backup: ${backupText(backup)}.`;
 }
 
-export function archiveProblems(cluster: Cluster): Problem[] {
+export function archiveProblems(cluster: Cluster): KnownProblem[] {
   return cluster.reporting.flatMap((member) => {
     const archive = member.report.backup?.archive;
     if (archive?.failing !== true) return [];
     return newProblem("continuous-backup-failing", {
-      severity: "WARNING",
       memberId: member.id,
       summary: `${displayName(member)}'s continuous backup is behind`,
       details: [
@@ -65,7 +61,6 @@ export function archiveProblems(cluster: Cluster): Problem[] {
         `Recovery point: ${archiveText(archive)}.`,
       ],
       checks: serviceChecks(cluster, member, "logs"),
-      runbook: "backup-failed",
     });
   });
 }

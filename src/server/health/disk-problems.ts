@@ -2,12 +2,12 @@
 
 import { shortDurationText } from "../../base/duration-text.ts";
 import { quorumOf } from "../../raft/quorum.ts";
-import type { Problem } from "../../wire/generated/messages/quorate.ts";
-import { displayName, newProblem } from "../../wire/health-report.ts";
+import { displayName } from "../../wire/health-report.ts";
+import { type KnownProblem, newProblem } from "../../wire/problem-table.ts";
 import { HISTORY_SECONDS, isDiskSlow, SLOW_WRITE_MS, slowLatencies } from "../disk/disk-latency.ts";
 import { type Cluster, namesOf, onHost, type ReportingMember } from "./observation.ts";
 
-export function stalledDiskProblems({ reporting, voters }: Cluster): Problem[] {
+export function stalledDiskProblems({ reporting, voters }: Cluster): KnownProblem[] {
   const writers = voters.filter(({ reachable, report }) => reachable && !report?.diskStalled);
   const canCommit = writers.length >= quorumOf(voters.length);
   const missing = voters.filter(({ reachable }) => !reachable);
@@ -35,24 +35,21 @@ export function stalledDiskProblems({ reporting, voters }: Cluster): Problem[] {
       summary: `${name}'s disk is stalled`,
       details,
       checks: [onHost("dmesg | tail -n 30", member), onHost("iostat -x 1 5", member)],
-      runbook: "stalled-disk",
     });
   });
 }
 
-function recoveringProblem(member: ReportingMember): Problem {
+function recoveringProblem(member: ReportingMember): KnownProblem {
   return newProblem("disk-stalled", {
-    severity: "WARNING",
     memberId: member.id,
     summary: `${displayName(member)} is recovering from a disk stall`,
     details: [
       "It will accept clients again once it has caught up and its disk has stayed responsive for a few seconds.",
     ],
-    runbook: "stalled-disk",
   });
 }
 
-export function slowDiskProblems({ reporting, members }: Cluster): Problem[] {
+export function slowDiskProblems({ reporting, members }: Cluster): KnownProblem[] {
   const slowMembers = reporting.filter(
     ({ report }) => !report.diskStalled && isDiskSlow(report.walSyncMs),
   );
@@ -69,12 +66,10 @@ export function slowDiskProblems({ reporting, members }: Cluster): Problem[] {
       details.push(`${name} has given up leadership because of its disk.`);
     }
     return newProblem("slow-disk", {
-      severity: "WARNING",
       memberId: member.id,
       summary: `${name}'s disk is slow`,
       details,
       checks: [onHost("iostat -x 1 5", member), ...(isEveryDiskSlow ? ["etcdctl top"] : [])],
-      runbook: "slow-disk",
     });
   });
 }

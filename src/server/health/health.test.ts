@@ -90,16 +90,12 @@ test("a member's name and URL cannot inject a command into the suggested fixes",
   assert.doesNotMatch([...fixes, ...checks].join(""), /\n/);
 });
 
-test("a member that lags, or that responds but has no leader, is a problem", () => {
+test("a member that responds but has no leader is a problem", () => {
   const report = TestCluster.started({ size: 3, status: true }).report(1);
   const [m1, m2, m3] = report.members;
   const { problems, faultTolerance } = evaluateCluster({
     ...report,
-    members: [
-      m1!,
-      { ...m2!, raftLag: 10_001 },
-      { ...m3!, report: { ...m3!.report!, leaderId: 0n } },
-    ],
+    members: [m1!, m2!, { ...m3!, report: { ...m3!.report!, leaderId: 0n } }],
     uptimeMs: DAY_MS,
     alarms: [],
     leaderChanges: 0,
@@ -107,7 +103,7 @@ test("a member that lags, or that responds but has no leader, is a problem", () 
   });
   assert.deepEqual(
     problems.map(({ summary }) => summary),
-    ["m2 is 10,001 Raft entries behind", "m3 is running but has no leader"],
+    ["m3 is running but has no leader"],
   );
   assert.equal(faultTolerance, 0);
 });
@@ -115,9 +111,9 @@ test("a member that lags, or that responds but has no leader, is a problem", () 
 test("a member that is not replicating does not count toward fault tolerance", () => {
   const report = TestCluster.started({ size: 3, status: true }).report(1);
   const follower = report.members.find(({ role }) => role === "follower")!;
-  const { stalls } = follower.report!;
+  const { waits } = follower.report!;
   for (const stall of [{ applyMs: 30_000 }, { commitMs: 30_000 }]) {
-    follower.report!.stalls = { ...stalls!, ...stall };
+    follower.report!.waits = { ...waits!, ...stall };
     const observation = { uptimeMs: DAY_MS, alarms: [], leaderChanges: 0, heartbeatMs: 100 };
     assert.equal(evaluateCluster({ ...report, ...observation }).faultTolerance, 0);
   }
@@ -198,9 +194,9 @@ test("settings that may differ, or that only spell out a default, are not config
   assert.deepEqual(settingDifferences(cluster.report(1).members), []);
 });
 
-test("the warning about a repair clears after a day", () => {
+test("the notice about a repair clears after a day", () => {
   const report = TestCluster.started({ size: 1, status: true }).report(1);
-  const statusAfter = (lastRepairAgeMs: number): string => {
+  const severityAfter = (lastRepairAgeMs: number): string | undefined => {
     const members = report.members.map((member) => ({
       ...member,
       report: { ...member.report!, repairCount: 1, lastRepairAgeMs },
@@ -212,9 +208,9 @@ test("the warning about a repair clears after a day", () => {
       alarms: [],
       leaderChanges: 0,
       heartbeatMs: 100,
-    }).status;
+    }).problems[0]?.severity;
   };
-  assert.deepEqual([statusAfter(DAY_MS - 1), statusAfter(DAY_MS)], ["DEGRADED", "HEALTHY"]);
+  assert.deepEqual([severityAfter(DAY_MS - 1), severityAfter(DAY_MS)], ["NOTICE", undefined]);
 });
 
 test("projected exhaustion is critical within a day, unless less than half is used", () => {
@@ -224,7 +220,7 @@ test("projected exhaustion is critical within a day, unless less than half is us
   };
   assert.deepEqual(
     [severity(60, 5), severity(60, 3), severity(60, 0.5), severity(40, 0.5), severity(90, 99)],
-    ["", "WARNING", "CRITICAL", "WARNING", "WARNING"],
+    ["", "WARNING", "CRITICAL", "NOTICE", "WARNING"],
   );
 });
 

@@ -36,7 +36,7 @@ import type {
   Resource,
   RestartRisk,
   Setting,
-  Stalls,
+  Waits,
 } from "../../wire/generated/messages/quorate.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { displayName } from "../../wire/health-report.ts";
@@ -71,8 +71,8 @@ import { evaluateCluster } from "./problems.ts";
 import { type Audience, redact } from "./redaction.ts";
 import { evaluateMemory, evaluateResource, type ProcessStats, withoutPaths } from "./resources.ts";
 import { sharedSettings } from "./settings.ts";
-import type { StallMonitor } from "./stall-monitor.ts";
 import type { StarvationMeter } from "./starvation-meter.ts";
+import type { WaitMonitor } from "./wait-monitor.ts";
 
 /** How long the results of a round of probes are reused, measured from the start of the round. */
 const PROBE_CACHE_MS = 1000;
@@ -131,7 +131,7 @@ interface HealthDeps extends HealthSources {
   readonly backend: Backend;
   readonly raft: Raft;
   readonly metrics: Pick<ServerMetrics, "requests">;
-  readonly stalls: Pick<StallMonitor, "report" | "isCaughtUp">;
+  readonly waits: Pick<WaitMonitor, "report" | "isCaughtUp">;
   readonly links: Pick<LinkMonitor, "report" | "isResponding">;
   readonly followerLag: Pick<FollowerLagMeter, "report">;
   readonly starvation: Pick<StarvationMeter, "starvedRatio">;
@@ -276,10 +276,10 @@ export class Health {
         certificateOf(inUseCertificate, clock.wallMs()),
       ),
       requests: this.#requestWindow.recent(this.#deps.metrics.requests.totals()),
-      stalls: this.stalls(),
+      waits: this.waits(),
       lockedOutClients: this.#deps.lockouts.list(),
       restartRisks: this.restartRisks(stats),
-      recentCrashes: this.recentCrashes(),
+      recentCrashes: this.recentCrashes().length,
       trustedCas: stats?.trustedCas ?? [],
       peerPortAdmitsClients:
         stats?.peerPortAdmitsClients === true && this.#deps.state.authStore.isEnabled,
@@ -305,12 +305,12 @@ export class Health {
     return this.#deps.followerLag.report();
   }
 
-  stalls(): Stalls {
-    return this.#deps.stalls.report();
+  waits(): Waits {
+    return this.#deps.waits.report();
   }
 
   get isCaughtUp(): boolean {
-    return this.#deps.stalls.isCaughtUp;
+    return this.#deps.waits.isCaughtUp;
   }
 
   restartRisks(stats: ProcessStats | undefined = this.#deps.processStats?.()): RestartRisk[] {
@@ -321,9 +321,15 @@ export class Health {
     );
   }
 
-  /** Returns how many of the recent restarts did not follow a graceful shutdown. */
-  recentCrashes(): number {
-    return this.#recentRestarts().filter(({ failed }) => failed).length;
+  /** Returns the startups that followed a crash, recently and since the last graceful restart. */
+  recentCrashes(): ClusterEvent[] {
+    const { events, clock } = this.#deps;
+    const nowMs = Math.round(clock.wallMs());
+    const sinceMs = nowMs - 60_000 * THRESHOLDS.restartsWindowMinutes;
+    const startups = events.list().filter(({ kind }) => kind === "startup");
+    return startups
+      .slice(startups.findLastIndex(({ failed }) => !failed) + 1)
+      .filter(({ unixMs }) => sinceMs < unixMs && unixMs <= nowMs);
   }
 
   /** Returns the resources of this member. Without names, they reveal no key prefix and no path. */
@@ -353,24 +359,14 @@ export class Health {
     };
   }
 
-  #history(): Pick<MemberReport, "repairCount" | "lastRepairAgeMs" | "recentRestarts"> {
+  #history(): Pick<MemberReport, "repairCount" | "lastRepairAgeMs"> {
     const { events, clock } = this.#deps;
     const nowMs = Math.round(clock.wallMs());
     const repairs = events.timesOf("repair");
     return {
       repairCount: repairs.length,
       lastRepairAgeMs: Math.max(0, nowMs - (repairs.at(-1) ?? nowMs)),
-      recentRestarts: this.#recentRestarts().length,
     };
-  }
-
-  #recentRestarts(): ClusterEvent[] {
-    const { events, clock } = this.#deps;
-    const nowMs = Math.round(clock.wallMs());
-    const sinceMs = nowMs - 60_000 * THRESHOLDS.restartsWindowMinutes;
-    const startups = events.list().filter(({ kind }) => kind === "startup");
-    // The first startup is not a restart.
-    return startups.slice(1).filter(({ unixMs }) => sinceMs < unixMs && unixMs <= nowMs);
   }
 
   #evictedDataPaths(): string[] {
@@ -587,11 +583,10 @@ export class Health {
 function certificateOf(inUse: ProcessStats["certificates"][number], nowMs: number): Certificate {
   const { kind, subject, source, expiresUnixMs } = inUse;
   const leftSeconds = (expiresUnixMs - nowMs) / 1000;
-  let severity = leftSeconds < THRESHOLDS.certificateWarningSeconds ? "WARNING" : "";
+  let severity = leftSeconds < THRESHOLDS.certificateCriticalSeconds ? "CRITICAL" : "WARNING";
   // One client's certificate does not endanger the cluster.
-  if (kind !== "client" && leftSeconds < THRESHOLDS.certificateCriticalSeconds) {
-    severity = "CRITICAL";
-  }
+  if (kind === "client") severity = "NOTICE";
+  if (!(leftSeconds < THRESHOLDS.certificateWarningSeconds)) severity = "";
   return { kind, subject: printable(subject), source: printable(source), expiresUnixMs, severity };
 }
 

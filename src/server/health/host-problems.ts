@@ -2,18 +2,18 @@
 
 import { shortDurationText } from "../../base/duration-text.ts";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
-import type { MemberHealth, Problem } from "../../wire/generated/messages/quorate.ts";
-import { displayName, newProblem } from "../../wire/health-report.ts";
+import type { MemberHealth } from "../../wire/generated/messages/quorate.ts";
+import { displayName } from "../../wire/health-report.ts";
+import { type KnownProblem, newProblem } from "../../wire/problem-table.ts";
 import { type Cluster, namesOf, onHost } from "./observation.ts";
 import { STARVATION_WINDOW_MS } from "./starvation-meter.ts";
 
-export function starvationProblems({ reporting }: Cluster): Problem[] {
+export function starvationProblems({ reporting }: Cluster): KnownProblem[] {
   return reporting.flatMap((member) => {
     const { starvedPercent } = member.report;
     if (starvedPercent <= 100 * THRESHOLDS.starvationWarningRatio) return [];
     const name = displayName(member);
     return newProblem("cpu-starvation", {
-      severity: "WARNING",
       memberId: member.id,
       summary: `${name} is starved of CPU`,
       details: [
@@ -22,7 +22,6 @@ export function starvationProblems({ reporting }: Cluster): Problem[] {
         "vmstat shows neither a limit nor a pause. The runbook has checks for those.",
       ],
       checks: [onHost("vmstat 1 5", member)],
-      runbook: "cpu-starvation",
     });
   });
 }
@@ -37,7 +36,7 @@ const SKEW_IMPACT =
   "Raft and leases do not depend on the wall clock, but certificates, JWT tokens, throttle expiry and recovery to a point in time do.";
 
 /** Takes the majority's time for the true time, because no member knows better. */
-export function clockProblems(cluster: Cluster): Problem[] {
+export function clockProblems(cluster: Cluster): KnownProblem[] {
   const clocks = measuredClocks(cluster);
   const agree = (a: MemberClock, b: MemberClock): boolean =>
     Math.abs(a.offsetMs - b.offsetMs) <= 1000 * THRESHOLDS.clockSkewWarningSeconds;
@@ -45,13 +44,11 @@ export function clockProblems(cluster: Cluster): Problem[] {
     (clock) => clocks.filter((other) => agree(clock, other)).length > clocks.length / 2,
   );
   const outliers = clocks.filter((clock) => !majority.includes(clock));
-  const common = { severity: "WARNING", runbook: "clock-skew" } as const;
   const checkOf = ({ member }: MemberClock): string => onHost("timedatectl", member);
   const [reference] = majority;
   if (reference !== undefined) {
     return outliers.map((clock) =>
       newProblem("clock-skew", {
-        ...common,
         memberId: clock.member.id,
         summary: `${offsetText(clock, reference)} the other members' clocks`,
         details: [SKEW_IMPACT],
@@ -66,7 +63,6 @@ export function clockProblems(cluster: Cluster): Problem[] {
     .map((clock) => `${offsetText(clock, own)} ${displayName(own.member)}'s.`);
   return [
     newProblem("clock-skew", {
-      ...common,
       summary: `the clocks of ${namesOf(clocks.map(({ member }) => member))} disagree`,
       details: [...offsets, "No majority agrees, so it is not known which is right.", SKEW_IMPACT],
       checks: clocks.map(checkOf),

@@ -1,70 +1,127 @@
-// Rules for members that are serving normally right now, but whose recent history or settings need
-// attention. See problems.ts for the conventions.
+// Rules for members that are serving normally right now, but whose recent history, settings or
+// clients need attention. See problems.ts for the conventions.
 
 import { shortDurationText } from "../../base/duration-text.ts";
+import { countOf } from "../../base/english.ts";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
-import type { Problem } from "../../wire/generated/messages/quorate.ts";
-import {
-  displayName,
-  newProblem,
-  recentlyRestarted,
-  settingDifferences,
-} from "../../wire/health-report.ts";
-import { type Cluster, onHost, serviceChecks } from "./observation.ts";
+import { minOf } from "../../base/lists.ts";
+import { printable } from "../../base/printable.ts";
+import type { LockedOutClient } from "../../wire/generated/messages/quorate.ts";
+import { displayName, settingDifferences } from "../../wire/health-report.ts";
+import { type KnownProblem, newProblem } from "../../wire/problem-table.ts";
+import { selectorText } from "../admission/throttle-keys.ts";
+import { type Cluster, groupBy, namesOf, onHost, serviceChecks } from "./observation.ts";
 
-export function repairedProblems(cluster: Cluster): Problem[] {
+export function repairedProblems(cluster: Cluster): KnownProblem[] {
   return cluster.reporting.flatMap((member) => {
     const { quarantined, repairCount, lastRepairAgeMs } = member.report;
-    const leftMs = 1000 * THRESHOLDS.repairWarningSeconds - lastRepairAgeMs;
-    if (quarantined || repairCount === 0 || leftMs <= 0) return [];
+    const isRecent = lastRepairAgeMs < 1000 * THRESHOLDS.repairNoticeSeconds;
+    if (quarantined || repairCount === 0 || !isRecent) return [];
     const name = displayName(member);
     return newProblem("member-repaired", {
-      severity: "WARNING",
       memberId: member.id,
       summary: `${name} repaired its corrupted database ${shortDurationText(lastRepairAgeMs)} ago`,
       details: [
         `${name} is serving again, with a copy of a peer's data. The cause is not known, so check its disk and memory.`,
         ...(repairCount > 1 ? [`It has been repaired ${repairCount} times.`] : []),
-        `This warning clears in ${shortDurationText(leftMs)}, or when the member is replaced.`,
       ],
       checks: [onHost("dmesg --level=err,warn", member)],
-      runbook: "corrupted-member",
     });
   });
 }
 
-export function restartProblems(cluster: Cluster): Problem[] {
+export function crashProblems(cluster: Cluster): KnownProblem[] {
+  const total = cluster.members.reduce((sum, { report }) => sum + (report?.recentCrashes ?? 0), 0);
   return cluster.reporting.flatMap((member) => {
     const { recentCrashes } = member.report;
-    if (recentCrashes <= THRESHOLDS.restartsWarningCount) return [];
-    return newProblem("member-restarting", {
-      severity: "WARNING",
+    if (recentCrashes === 0) return [];
+    // A power failure ends every member once, whereas a bug may hit a different member each time.
+    const isRepeating = recentCrashes > 1 && total > THRESHOLDS.restartsWarningCount;
+    return newProblem("member-crashed", {
+      severity: isRepeating ? "WARNING" : "NOTICE",
       memberId: member.id,
-      summary: `${displayName(member)} crashed or was killed ${recentCrashes} times in the last ${THRESHOLDS.restartsWindowMinutes} minutes`,
-      details: [
-        "It started each time without having shut down gracefully. The cause is not known.",
-      ],
+      summary: `${displayName(member)} crashed or was killed ${countOf(recentCrashes, "time")} in the last ${THRESHOLDS.restartsWindowMinutes} minutes`,
+      details: ["A graceful restart resets this count."],
       checks: serviceChecks(cluster, member, "logs"),
-      runbook: "member-down",
     });
   });
 }
 
-export function configDriftProblems({ members }: Cluster): Problem[] {
-  // Flags differ in the middle of a rolling change, and the script that makes the change may be
-  // waiting for a healthy cluster. `etcdctl status` still lists the differences.
-  if (recentlyRestarted(members).length > 0) return [];
+export function configDriftProblems({ members }: Cluster): KnownProblem[] {
   const differences = settingDifferences(members);
   if (differences.length === 0) return [];
   return [
     newProblem("config-drift", {
-      severity: "WARNING",
       summary: "the members have different settings",
       details: [
         ...differences.map((difference) => `${difference}.`),
         "The cluster's behavior depends on which member a client reaches, and on which member leads.",
       ],
-      runbook: "config-drift",
     }),
   ];
+}
+
+export function peerPortProblems({ reporting }: Cluster): KnownProblem[] {
+  const exposed = reporting.filter(({ report }) => report.peerPortAdmitsClients);
+  if (exposed.length === 0) return [];
+  return [
+    newProblem("peer-port-admits-clients", {
+      summary: `client certificates are accepted on the peer port of ${namesOf(exposed)}`,
+      details: [
+        "The peer port trusts the clients' CA and allows any name. An application that can reach that port can act as a member, and so read and change all keys regardless of its permissions.",
+        "Set --peer-cert-allowed-cn to the common names of all members, on one member at a time.",
+      ],
+    }),
+  ];
+}
+
+export function lockoutProblems({ reporting }: Cluster): KnownProblem[] {
+  const lockouts = reporting.flatMap((member) =>
+    member.report.lockedOutClients.map((lockout) => ({ member, lockout })),
+  );
+  return groupBy(lockouts, ({ lockout }) => lockoutSummary(lockout)).map((group) => {
+    const [{ lockout }] = group;
+    const members = [...new Set(group.map(({ member }) => member))];
+    const rejections = group.reduce((sum, entry) => sum + entry.lockout.rejections, 0);
+    const idleMs = minOf(group.map((entry) => entry.lockout.idleMs));
+    return newProblem("client-locked-out", {
+      summary: lockoutSummary(lockout),
+      details: [
+        `${namesOf(members)} used to accept this client, but rejected its last ${countOf(rejections, "attempt")}, most recently ${shortDurationText(idleMs)} ago.`,
+        `Error: ${printable(lockout.error)}.`,
+      ],
+    });
+  });
+}
+
+function lockoutSummary({ client, credential }: LockedOutClient): string {
+  const name = client === undefined ? "a client" : `the client ${selectorText(client)}`;
+  const reason =
+    credential === "permissions" ? "its requests are denied" : `its ${credential} is rejected`;
+  return printable(`${name} is locked out, because ${reason}`);
+}
+
+export function restartRiskProblems({ reporting }: Cluster): KnownProblem[] {
+  return reporting.flatMap((member) => {
+    const name = displayName(member);
+    return member.report.restartRisks.map(({ kind, error }) =>
+      kind === "force-new-cluster"
+        ? newProblem("force-new-cluster", {
+            memberId: member.id,
+            summary: `${name} was started with --force-new-cluster`,
+            details: [
+              `If ${name} starts with that flag again, it removes all other members and splits the cluster.`,
+              `Remove the flag from ${name}'s configuration first. This warning clears at its next startup.`,
+            ],
+          })
+        : newProblem("tls-files-unusable", {
+            memberId: member.id,
+            summary: `${name} would fail to start, because a certificate or key file is unusable`,
+            details: [
+              `Error: ${printable(error)}.`,
+              `${name} is still using its previous certificates. Fix the files before you restart it.`,
+            ],
+          }),
+    );
+  });
 }

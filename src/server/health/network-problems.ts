@@ -8,8 +8,9 @@ import { shortDurationText } from "../../base/duration-text.ts";
 import { countOf } from "../../base/english.ts";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import { shellWord } from "../../base/printable.ts";
-import type { MemberHealth, PeerLink, Problem } from "../../wire/generated/messages/quorate.ts";
-import { displayName, newProblem } from "../../wire/health-report.ts";
+import type { MemberHealth, PeerLink } from "../../wire/generated/messages/quorate.ts";
+import { displayName } from "../../wire/health-report.ts";
+import { type KnownProblem, newProblem } from "../../wire/problem-table.ts";
 import { DISRUPTION_WINDOW_MS, SILENCE_LIMIT_MS } from "./link-history.ts";
 import { type Cluster, namesOf, onHost } from "./observation.ts";
 
@@ -55,7 +56,7 @@ const MAX_LOSSY_SILENCE_MS = 15_000;
 /** Limits the evidence, because five members have 20 directions between them. */
 const MAX_EVIDENCE_LINES = 6;
 
-export function linkProblems(cluster: Cluster): Problem[] {
+export function linkProblems(cluster: Cluster): KnownProblem[] {
   const impairments = findImpairments(cluster);
   const [worst] = impairments;
   if (worst === undefined) return [];
@@ -63,12 +64,10 @@ export function linkProblems(cluster: Cluster): Problem[] {
   const { memberId, subject } = locate(cluster, impairments);
   return [
     newProblem(`link-${kind}`, {
-      severity: "WARNING",
       memberId,
       summary: `${subject} ${CONDITIONS[kind]}`,
       details: [...impairments.slice(0, MAX_EVIDENCE_LINES).map(evidenceText), CAUSES[kind]],
       checks: checkCommands(kind, to).map((command) => onHost(command, from)),
-      runbook: "network",
     }),
   ];
 }

@@ -5,7 +5,7 @@ import type { Clock, Network } from "../../io/io.ts";
 import type { Members } from "../../state/members.ts";
 import { displayName } from "../../wire/health-report.ts";
 import type { EventLog } from "../usage/event-log.ts";
-import { isStall, type StallMonitor } from "./stall-monitor.ts";
+import { isLongWait, type WaitMonitor } from "./wait-monitor.ts";
 
 /** A peer is lost if two consecutive checks find it disconnected, which ignores a reconnection. */
 const PEER_CHECK_INTERVAL_MS = 3000;
@@ -15,7 +15,7 @@ interface OutageRecorderDeps {
   readonly clock: Pick<Clock, "monotonicMs">;
   readonly network: Pick<Network, "activeSinceMs">;
   readonly members: Pick<Members, "all" | "find">;
-  readonly stalls: Pick<StallMonitor, "commitMs">;
+  readonly waits: Pick<WaitMonitor, "commitMs">;
   readonly events: Pick<EventLog, "record">;
 }
 
@@ -24,14 +24,14 @@ export class OutageRecorder {
   /** The members that were disconnected at the last check. */
   readonly #disconnected = new Map<bigint, { readonly sinceMs: number; isRecorded: boolean }>();
   #peersCheckedMs: number;
-  #stalledSinceMs: number | undefined;
+  #waitingSinceMs: number | undefined;
 
   constructor(deps: OutageRecorderDeps) {
     this.#deps = deps;
     this.#peersCheckedMs = deps.clock.monotonicMs();
   }
 
-  /** Called once per heartbeat interval, after `StallMonitor.tick`. */
+  /** Called once per heartbeat interval, after `WaitMonitor.tick`. */
   tick(): void {
     const nowMs = this.#deps.clock.monotonicMs();
     this.#checkQuorum(nowMs);
@@ -41,15 +41,15 @@ export class OutageRecorder {
   }
 
   #checkQuorum(nowMs: number): void {
-    const { stalls, events } = this.#deps;
-    if (isStall(stalls.commitMs) === (this.#stalledSinceMs !== undefined)) return;
-    if (this.#stalledSinceMs === undefined) {
-      this.#stalledSinceMs = nowMs - stalls.commitMs;
+    const { waits, events } = this.#deps;
+    if (isLongWait(waits.commitMs) === (this.#waitingSinceMs !== undefined)) return;
+    if (this.#waitingSinceMs === undefined) {
+      this.#waitingSinceMs = nowMs - waits.commitMs;
       events.record("quorum", "Lost the quorum: writes are not committing", { failed: true });
     } else {
-      const duration = shortDurationText(nowMs - this.#stalledSinceMs);
+      const duration = shortDurationText(nowMs - this.#waitingSinceMs);
       events.record("quorum", `Regained the quorum after ${duration}`);
-      this.#stalledSinceMs = undefined;
+      this.#waitingSinceMs = undefined;
     }
   }
 

@@ -10,7 +10,6 @@
 //   network partition; `etcdctl status` can, by comparing the reports of several members.
 // - If the cause is not known, say so and suggest a read-only check instead of a fix.
 // - Suggest a destructive command only after the evidence has ruled out a transient failure.
-// - CRITICAL means that clients are failing or soon will be. WARNING can wait for working hours.
 
 import { shortDurationText } from "../../base/duration-text.ts";
 import { countOf, listOf, numberText, percentOf } from "../../base/english.ts";
@@ -24,25 +23,36 @@ import type {
   Certificate,
   HealthReport,
   MemberHealth,
-  Problem,
   Resource,
 } from "../../wire/generated/messages/quorate.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import {
   displayName,
   memberNameById,
-  newProblem,
-  type Runbook,
   resourceName,
   summarize,
   usageText,
 } from "../../wire/health-report.ts";
+import {
+  type KnownProblem,
+  newProblem,
+  PROBLEMS,
+  type ResourceKind,
+  type Severity,
+} from "../../wire/problem-table.ts";
 import { ratesOf, selectorText, sumRejections } from "../admission/throttle-keys.ts";
 import { DISARM_WATERMARK } from "../maintenance/policy.ts";
 import { archiveProblems, backupProblems, lostBackupProblems } from "./backup-problems.ts";
 import { slowDiskProblems, stalledDiskProblems } from "./disk-problems.ts";
 import { clockProblems, starvationProblems } from "./host-problems.ts";
-import { configDriftProblems, repairedProblems, restartProblems } from "./member-problems.ts";
+import {
+  configDriftProblems,
+  crashProblems,
+  lockoutProblems,
+  peerPortProblems,
+  repairedProblems,
+  restartRiskProblems,
+} from "./member-problems.ts";
 import { linkProblems } from "./network-problems.ts";
 import {
   type Cluster,
@@ -53,12 +63,11 @@ import {
   type ReportingMember,
   serviceChecks,
 } from "./observation.ts";
-import { explainSymptoms, isHostFault } from "./root-causes.ts";
-import { peerPortProblems } from "./security-problems.ts";
-import { isStall } from "./stall-monitor.ts";
+import { explainSymptoms } from "./root-causes.ts";
 import { findSymptoms } from "./symptoms.ts";
+import { isLongWait } from "./wait-monitor.ts";
 
-type CauseCheck = (cluster: Cluster) => Problem[];
+type CauseCheck = (cluster: Cluster) => KnownProblem[];
 
 /** In the order in which they are listed, which puts a cause before its consequences. */
 const CAUSE_CHECKS: readonly CauseCheck[] = [
@@ -73,11 +82,13 @@ const CAUSE_CHECKS: readonly CauseCheck[] = [
   linkProblems,
   repeatedSnapshotProblems,
   slowDiskProblems,
-  replicationProblems,
+  leaderlessProblems,
   clockProblems,
   certificateProblems,
   resourceProblems,
-  restartProblems,
+  crashProblems,
+  restartRiskProblems,
+  lockoutProblems,
   repairedProblems,
   configDriftProblems,
   peerPortProblems,
@@ -95,8 +106,6 @@ const CAUSE_CHECKS: readonly CauseCheck[] = [
  * take this long.
  */
 const REPLACE_AFTER_MS: number = 30 * 60_000;
-/** The alert EtcdThrottleLongLived waits for the same time. */
-const MAX_TEMPORARY_THROTTLE_MS: number = 2 * 3600_000;
 
 /** Tests pass no `causeChecks`, to show that the symptoms are enough to detect every outage. */
 export function evaluateCluster(
@@ -120,8 +129,8 @@ export function evaluateCluster(
     ({ reachable, status, report }) =>
       reachable &&
       // A member can answer heartbeats and probes although log entries do not reach it.
-      !isStall(report?.stalls?.applyMs ?? 0) &&
-      !isStall(report?.stalls?.commitMs ?? 0) &&
+      !isLongWait(report?.waits?.applyMs ?? 0) &&
+      !isLongWait(report?.waits?.commitMs ?? 0) &&
       !["no leader", "quarantined", "stalled", "diverged", "needs snapshot"].includes(status),
   );
   const cluster: Cluster = {
@@ -137,12 +146,12 @@ export function evaluateCluster(
   };
   const symptoms = findSymptoms(cluster);
   const causes = causeChecks.flatMap((check) => check(cluster));
-  const problems = explainSymptoms({ symptoms, causes, leaderId });
-  const canCommit = !symptoms.some(({ code }) => code === "writes-stalled");
+  const problems = explainSymptoms([...symptoms, ...causes], leaderId);
+  const canCommit = !symptoms.some(({ code }) => code === "writes-not-committing");
   const faultTolerance = canCommit ? Math.max(0, dependable.length - quorum) : -1;
   const degradedIds = new Set(
     problems
-      .filter((problem) => isHostFault(problem) || problem.code === "member-not-serving")
+      .filter(({ code, severity }) => PROBLEMS[code].kind !== "risk" && severity !== "NOTICE")
       .map(({ memberId }) => memberId),
   );
   for (const member of members) {
@@ -161,7 +170,7 @@ function statusOf(member: MemberHealth, leaderId: bigint, awaitsSnapshot: boolea
   if (member.report?.diskStalled || member.report?.sheddingClients) return "stalled";
   if (awaitsSnapshot) return "needs snapshot";
   if ((member.report?.leaderId ?? leaderId) === 0n) return "no leader";
-  if (member.raftLag > THRESHOLDS.raftLagWarningEntries) return "lagging";
+  if (isLongWait(member.report?.waits?.applyMs ?? 0)) return "lagging";
   // Go etcd sends no report, so all that is known is that it responds.
   return member.report === undefined ? "reachable" : "healthy";
 }
@@ -185,7 +194,7 @@ function isConnected(member: MemberHealth): boolean {
 
 // Quorum and membership.
 
-function quorumProblems(cluster: Cluster): Problem[] {
+function quorumProblems(cluster: Cluster): KnownProblem[] {
   const { hasQuorum, voters, reporter, reporterId: memberId } = cluster;
   if (hasQuorum) return [];
   const missing = voters.filter((voter) => !isConnected(voter));
@@ -197,7 +206,6 @@ function quorumProblems(cluster: Cluster): Problem[] {
     const canElect = voters.some((voter) => isConnected(voter) && !voter.report?.quarantined);
     return [
       newProblem("no-leader", {
-        severity: "CRITICAL",
         memberId,
         summary: `${reporter} has no leader`,
         details: [
@@ -207,7 +215,6 @@ function quorumProblems(cluster: Cluster): Problem[] {
             : "Every reachable voting member is quarantined, and a quarantined member cannot become the leader.",
         ],
         checks,
-        runbook: "no-leader",
       }),
     ];
   }
@@ -215,10 +222,9 @@ function quorumProblems(cluster: Cluster): Problem[] {
   // The runbook for quorum loss ends in a forced recovery, so it needs evidence that processes are
   // gone. A member that times out may be paused or partitioned.
   const stopped = missing.filter((voter) => hasProbeError(voter, "refused"));
-  const runbook = voters.length - stopped.length < quorum ? "quorum-loss" : "no-leader";
+  const runbook = voters.length - stopped.length < quorum ? "quorum-loss" : undefined;
   return [
     newProblem("no-quorum", {
-      severity: "CRITICAL",
       memberId,
       summary: `${reporter} cannot reach a quorum${isTlsFailure ? " because TLS handshakes are failing" : ""}`,
       details: [observed, `${reporter} cannot serve writes or linearizable reads.`],
@@ -228,7 +234,7 @@ function quorumProblems(cluster: Cluster): Problem[] {
   ];
 }
 
-function unreachableProblems(cluster: Cluster): Problem[] {
+function unreachableProblems(cluster: Cluster): KnownProblem[] {
   return cluster.members.flatMap((member) => {
     if (member.status === "TLS error") return [peerTlsProblem(cluster, member)];
     if (member.status === "not started") return [notStartedProblem(cluster, member)];
@@ -236,7 +242,7 @@ function unreachableProblems(cluster: Cluster): Problem[] {
   });
 }
 
-function unreachableProblem(cluster: Cluster, member: MemberHealth): Problem {
+function unreachableProblem(cluster: Cluster, member: MemberHealth): KnownProblem {
   const { reporter, hasQuorum, uptimeMs } = cluster;
   const { id, lastContactMs, probeError, peerUrls, role } = member;
   const name = displayName(member);
@@ -247,22 +253,18 @@ function unreachableProblem(cluster: Cluster, member: MemberHealth): Problem {
       : `last report ${shortDurationText(lastContactMs)} ago`;
   if (hasProbeError(member, "previous-incarnation")) {
     return newProblem("member-previous-incarnation", {
-      severity: "WARNING",
       memberId: id,
       summary: `${name} appears to have data from before the last restore`,
       details: [
         `${reporter} rejects peer connections from ${name}, because the old data could overwrite newer writes.`,
         `${name} can still serve stale serializable reads. Stop ${name}, then replace it with "etcdctl member replace".`,
       ],
-      runbook: "member-down",
     });
   }
   const problem = newProblem("member-unreachable", {
-    severity: "WARNING",
     memberId: id,
     summary: `${name} is unreachable`,
     details: [`Error seen by ${reporter}: ${probeError || "no response"} (${contact}).`],
-    runbook: "member-down",
   });
   if (hasProbeError(member, "wrong-cluster")) {
     problem.summary = `${name}'s peer URL is served by a different cluster`;
@@ -293,7 +295,7 @@ function unreachableProblem(cluster: Cluster, member: MemberHealth): Problem {
   return problem;
 }
 
-function peerTlsProblem({ reporter, unixMs }: Cluster, member: MemberHealth): Problem {
+function peerTlsProblem({ reporter, unixMs }: Cluster, member: MemberHealth): KnownProblem {
   const expired = (member.report?.certificates ?? []).filter(
     ({ kind, expiresUnixMs }) => kind !== "client" && expiresUnixMs <= unixMs,
   );
@@ -311,17 +313,14 @@ function peerTlsProblem({ reporter, unixMs }: Cluster, member: MemberHealth): Pr
     );
   }
   return newProblem("peer-tls", {
-    severity: "WARNING",
     memberId: member.id,
     summary: `the TLS handshake with ${name} is failing`,
     details,
-    runbook: "certificates",
   });
 }
 
-function notStartedProblem(cluster: Cluster, member: MemberHealth): Problem {
+function notStartedProblem(cluster: Cluster, member: MemberHealth): KnownProblem {
   return newProblem("member-not-started", {
-    severity: "WARNING",
     memberId: member.id,
     summary: `member ${displayName(member)} was added but has not started`,
     details: [
@@ -329,65 +328,48 @@ function notStartedProblem(cluster: Cluster, member: MemberHealth): Problem {
       'Start the member with the settings that "etcdctl member add" printed. If it was added by mistake, remove it.',
     ],
     checks: serviceChecks(cluster, member, "status"),
-    runbook: "member-down",
   });
 }
 
-function repeatedSnapshotProblems(cluster: Cluster): Problem[] {
+function repeatedSnapshotProblems(cluster: Cluster): KnownProblem[] {
   return cluster.members.flatMap((member) => {
     const sender = cluster.reporting.find(({ report }) =>
       report.repeatedSnapshotsTo.includes(member.id),
     );
     if (sender === undefined || !member.reachable) return [];
     return newProblem("repeated-snapshots", {
-      severity: "WARNING",
       memberId: member.id,
       summary: `${displayName(member)} has been sent more than one snapshot and has not caught up`,
       details: [
         `The transfers are failing, the member is slower than the cluster's writes, or ${displayName(sender)} has too little disk space to keep its WAL for the member.`,
       ],
       checks: serviceChecks(cluster, sender, "logs"),
-      runbook: "member-down",
     });
   });
 }
 
-function replicationProblems(cluster: Cluster): Problem[] {
+function leaderlessProblems(cluster: Cluster): KnownProblem[] {
   return cluster.members.flatMap((member) => {
     const name = displayName(member);
-    const common = { severity: "WARNING", memberId: member.id } as const;
-    if (member.status === "lagging") {
-      return newProblem("raft-lag", {
-        ...common,
-        summary: `${name} is ${countOf(member.raftLag, "Raft entry", "Raft entries")} behind`,
-        details: [
-          "It may be catching up after an outage, or its disk, CPU or network may be too slow.",
-        ],
-        checks: ["etcdctl endpoint status --cluster -w table"],
-        runbook: "slow-disk",
-      });
-    }
     if (member.status !== "no leader" || !cluster.hasQuorum) return [];
     return newProblem("member-without-leader", {
-      ...common,
+      memberId: member.id,
       summary: `${name} is running but has no leader`,
       details: [
         `${name} responds to ${cluster.reporter} but is not receiving heartbeats. It may be starting, or unable to connect to the leader.`,
       ],
       checks: serviceChecks(cluster, member, "logs"),
-      runbook: "no-leader",
     });
   });
 }
 
-function voterCountProblems({ voters, members, hasQuorum }: Cluster): Problem[] {
+function voterCountProblems({ voters, members, hasQuorum }: Cluster): KnownProblem[] {
   // Warn only about two voters. A single member is a deliberate choice, whereas two members are
   // less available than one.
   if (voters.length !== 2 || !hasQuorum) return [];
   const learner = members.find(({ role }) => role === "learner");
   return [
     newProblem("no-fault-tolerance", {
-      severity: "WARNING",
       summary: "no fault tolerance",
       details: [
         "The cluster has 2 voting members and needs both for quorum. Add a third member as a learner, and promote it when it has caught up.",
@@ -397,14 +379,13 @@ function voterCountProblems({ voters, members, hasQuorum }: Cluster): Problem[] 
           ? "etcdctl member add <name> --peer-urls <url> --learner"
           : `etcdctl member promote ${idText(learner.id)}`,
       ],
-      runbook: "no-fault-tolerance",
     }),
   ];
 }
 
 // Data and capacity.
 
-function quarantineProblems(cluster: Cluster): Problem[] {
+function quarantineProblems(cluster: Cluster): KnownProblem[] {
   return cluster.reporting.flatMap((member) => {
     const { quarantined, repairError } = member.report;
     if (!quarantined) return [];
@@ -421,29 +402,26 @@ function quarantineProblems(cluster: Cluster): Problem[] {
           : "It is fetching a snapshot from a peer and will return to service by itself.",
       ],
       checks: serviceChecks(cluster, member, "logs"),
-      runbook: "corrupted-member",
     });
   });
 }
 
-function evictedDataProblems({ reporting }: Cluster): Problem[] {
+function evictedDataProblems({ reporting }: Cluster): KnownProblem[] {
   return reporting.flatMap((member) => {
     const paths = member.report.evictedDataPaths;
     if (paths.length === 0) return [];
     return newProblem("evicted-data", {
-      severity: "WARNING",
       memberId: member.id,
       summary: `${displayName(member)} has rejoined the cluster, and its old data still uses disk space`,
       details: [
         `The old data is in ${printable(paths.join(", "))}. Delete it once all members are healthy.`,
         "The usual cause is that the member started before its volume was mounted.",
       ],
-      runbook: "member-down",
     });
   });
 }
 
-function divergenceProblems(cluster: Cluster): Problem[] {
+function divergenceProblems(cluster: Cluster): KnownProblem[] {
   const { members, alarms, isDivergenceDecided } = cluster;
   const corrupt = alarms.filter(({ alarm }) => alarm === AlarmType.CORRUPT);
   const diverged = members.filter(
@@ -459,33 +437,29 @@ function divergenceProblems(cluster: Cluster): Problem[] {
   if (!isMinority) pushAll(details, disputeDetails(cluster));
   return [
     newProblem("diverged", {
-      severity: "CRITICAL",
       summary: isMinority
         ? `${namesOf(diverged)} ${diverged.length === 1 ? "has" : "have"} diverged from the majority`
         : "members have diverged, and no independent majority agrees",
       details,
       checks: ["etcdctl endpoint hashkv --cluster -w table"],
-      runbook: "corrupted-member",
     }),
   ];
 }
 
 /** A member withholds snapshots without a dispute only if it has lost its provenance record. */
-function unconfirmedDataProblems({ members, reporting }: Cluster): Problem[] {
+function unconfirmedDataProblems({ members, reporting }: Cluster): KnownProblem[] {
   return reporting
     .filter(({ report }) => report.withheldFrom.length > 0 && report.disputedBy.length === 0)
     .map((member) => {
       const name = displayName(member);
       const waiting = member.report.withheldFrom.map((id) => memberNameById({ members }, id));
       return newProblem("diverged", {
-        severity: "CRITICAL",
         memberId: member.id,
         summary: `${name} may have diverged, and is withholding a snapshot from ${listOf(waiting)}`,
         details: [
           `${name} has found a corrupted local record, quorate-provenance, and too few members have confirmed its data since. Start any member that is down.`,
         ],
         checks: ["etcdctl endpoint hashkv --cluster -w table"],
-        runbook: "corrupted-member",
       });
     });
 }
@@ -514,17 +488,15 @@ function disputeDetails({ members, reporting }: Cluster): string[] {
   return details;
 }
 
-function noSpaceProblems({ members, alarms, space }: Cluster): Problem[] {
+function noSpaceProblems({ members, alarms, space }: Cluster): KnownProblem[] {
   const raisedBy = alarms
     .filter(({ alarm }) => alarm === AlarmType.NOSPACE)
     .map(({ memberID }) => memberNameById({ members }, memberID));
   if (raisedBy.length === 0) return [];
   const problem = newProblem("no-space", {
-    severity: "CRITICAL",
     summary: "the backend quota is exhausted, and writes are rejected",
     details: [`${listOf(raisedBy)} raised the NOSPACE alarm.`],
     checks: ["etcdctl du", "etcdctl top"],
-    runbook: "database-space",
   });
   if (space === undefined) return [problem];
   const { liveBytes, quotaBytes, largestPrefixes, reclaimsAutomatically } = space;
@@ -550,50 +522,44 @@ function noSpaceProblems({ members, alarms, space }: Cluster): Problem[] {
 interface ResourceAdvice {
   readonly impact: string;
   readonly checks: string[];
-  readonly runbook: Runbook;
 }
 
-/** By `Resource.kind`. */
-export const RESOURCE_ADVICE: Readonly<Record<string, ResourceAdvice>> = {
+const RESOURCE_ADVICE: Readonly<Record<ResourceKind, ResourceAdvice>> = {
   "backend-quota": {
     impact: "Writes are rejected when the quota is exhausted.",
     checks: ["etcdctl du", "etcdctl top"],
-    runbook: "database-space",
   },
   "prefix-quota": {
     impact: "Writes under the prefix are rejected when its quota is exhausted.",
     checks: ["etcdctl quota list"],
-    runbook: "database-space",
   },
   disk: {
     impact: "A member exits when it cannot write its WAL or database.",
     checks: [],
-    runbook: "disk-space",
   },
   inodes: {
     impact: "Without a free inode, backups fail, and a member exits when it needs a new file.",
     checks: [],
-    runbook: "disk-space",
   },
   memory: {
     impact:
       "A member rejects new keys and leases when its RSS or its JavaScript heap is close to the limit, so that it is not OOM-killed.",
     checks: ["etcdctl du"],
-    runbook: "memory",
   },
   connections: {
     impact:
       "When the limit is reached, the member closes connections, starting with the client address that has the most connections.",
     checks: [],
-    runbook: "runaway-client",
   },
 };
 
-function resourceProblems({ reporting, prefixQuotas, alarms }: Cluster): Problem[] {
+function resourceProblems({ reporting, prefixQuotas, alarms }: Cluster): KnownProblem[] {
   const isNoSpace = alarms.some(({ alarm }) => alarm === AlarmType.NOSPACE);
   const affected = reporting
     .flatMap((member) => member.report.resources.map((resource) => ({ member, resource })))
-    .filter(({ resource }) => resource.severity !== "")
+    .filter(
+      ({ resource }) => resource.severity !== "" && Object.hasOwn(RESOURCE_ADVICE, resource.kind),
+    )
     .filter(({ resource }) => !(isNoSpace && resource.kind === "backend-quota"));
   // Members hold the same data and tend to fill up together, so report them together.
   const groups = groupBy(affected, ({ resource }) => `${resource.kind} ${resource.severity}`);
@@ -609,8 +575,9 @@ function resourceProblems({ reporting, prefixQuotas, alarms }: Cluster): Problem
   return [...problems, ...affectedQuotas.map((quota) => resourceProblem(quota, undefined))];
 }
 
-function resourceProblem(resource: Resource, member: MemberHealth | undefined): Problem {
-  const { kind, scope, used, limit, exhaustedInMs } = resource;
+function resourceProblem(resource: Resource, member: MemberHealth | undefined): KnownProblem {
+  const { scope, used, limit, exhaustedInMs } = resource;
+  const kind = resource.kind as ResourceKind;
   const advice = RESOURCE_ADVICE[kind];
   const subject = `${resourceName(resource)}${member ? ` on ${displayName(member)}` : ""}`;
   const percent = percentOf(used, limit);
@@ -622,12 +589,12 @@ function resourceProblem(resource: Resource, member: MemberHealth | undefined): 
   if (kind === "memory" && member !== undefined && exhaustedInMs === 0) {
     summary = `${displayName(member)} is low on memory and is rejecting new keys and leases`;
   }
-  const noun = { connections: "connection", inodes: "inode" }[kind] ?? "key";
+  const noun = { connections: "connection", inodes: "inode" }[resource.kind] ?? "key";
   const usage =
     resource.unit === "count"
       ? `${numberText(used)} of ${countOf(limit, noun)}`
       : usageText(resource);
-  const df = { disk: "df -h", inodes: "df -i" }[kind];
+  const df = { disk: "df -h", inodes: "df -i" }[resource.kind];
   // `withoutPaths` replaces a path with a description in parentheses.
   const path = scope.startsWith("(") ? "" : ` ${shellWord(scope)}`;
   const command = kind === "connections" ? connectionsCommand(member) : df && df + path;
@@ -638,12 +605,11 @@ function resourceProblem(resource: Resource, member: MemberHealth | undefined): 
     details.push(`The address with the most connections is ${printable(address)}.`);
   }
   return newProblem(kind, {
-    severity: resource.severity === "CRITICAL" ? "CRITICAL" : "WARNING",
+    severity: resource.severity as Severity,
     memberId: member?.id ?? 0n,
     summary,
-    details: [...details, ...(advice ? [advice.impact] : [])],
-    checks: [...hostCheck, ...(advice?.checks ?? [])],
-    runbook: advice?.runbook,
+    details: [...details, advice.impact],
+    checks: [...hostCheck, ...advice.checks],
   });
 }
 
@@ -660,7 +626,7 @@ function certificateName({ kind, subject }: Certificate): string {
   return subject === "" ? noun : `${noun} "${subject}"`;
 }
 
-function certificateProblems({ reporting, unixMs }: Cluster): Problem[] {
+function certificateProblems({ reporting, unixMs }: Cluster): KnownProblem[] {
   const expiring = reporting
     .flatMap((member) => member.report.certificates.map((certificate) => ({ member, certificate })))
     .filter(({ certificate }) => certificate.severity !== "")
@@ -685,9 +651,8 @@ function certificateProblems({ reporting, unixMs }: Cluster): Problem[] {
         ? `expires in ${shortDurationText(leftMs)}`
         : `expired ${shortDurationText(-leftMs)} ago`;
     return newProblem("certificate-expiry", {
-      severity: certificate.severity === "CRITICAL" ? "CRITICAL" : "WARNING",
+      severity: certificate.severity as Severity,
       memberId: member.id,
-      runbook: "certificates",
       summary: `the ${certificateName(certificate)} ${when}`,
       details: [
         kind === "client"
@@ -701,25 +666,20 @@ function certificateProblems({ reporting, unixMs }: Cluster): Problem[] {
 
 // Performance.
 
-function throttleProblems({ reporting, reporterId }: Cluster): Problem[] {
+function throttleProblems({ reporting, reporterId }: Cluster): KnownProblem[] {
   // Put the reporter first, because `sumRejections` returns the throttles of the first member.
   const ownEntries = reporting.filter(({ id }) => id === reporterId);
   const others = reporting.filter(({ id }) => id !== reporterId);
   const throttles = sumRejections([...ownEntries, ...others].map(({ report }) => report.throttles));
-  return throttles.flatMap(({ selector, expiresInMs, rejected, ...limit }) => {
+  return throttles.map(({ selector, expiresInMs, rejected, ...limit }) => {
     const client = selector === undefined ? "a client" : selectorText(selector);
     const rates = ratesOf(limit);
-    // A temporary rate limit is working as intended. A block may be an outage, if it matches the
-    // wrong client, and a lasting throttle is easily forgotten.
-    const isTemporary = expiresInMs >= 0 && expiresInMs <= MAX_TEMPORARY_THROTTLE_MS;
-    if (isTemporary && rates.every(([, rate]) => rate > 0)) return [];
     const effects = rates.map(([kind, rate]) => `${rate === 0 ? "blocking" : "limiting"} ${kind}s`);
     const allowed = rates.filter(([, rate]) => rate > 0).map(([kind, rate]) => countOf(rate, kind));
     const total = `The throttle limits matching clients to a total of ${allowed.join(" and ")} per second on each member.`;
     const expiry =
       expiresInMs < 0 ? "never expires" : `expires in ${shortDurationText(expiresInMs)}`;
     return newProblem("throttle-active", {
-      severity: "WARNING",
       summary: `a throttle is ${effects.join(" and ")} from ${client}`,
       details: [
         ...(allowed.length === 0 ? [] : [total]),
@@ -727,41 +687,36 @@ function throttleProblems({ reporting, reporterId }: Cluster): Problem[] {
       ],
       checks: ["etcdctl throttle list"],
       fixes: selector === undefined ? [] : [`etcdctl throttle remove ${client}`],
-      runbook: "runaway-client",
     });
   });
 }
 
-function latencyProblems(cluster: Cluster): Problem[] {
-  const problems: Problem[] = [];
+function latencyProblems(cluster: Cluster): KnownProblem[] {
+  const problems: KnownProblem[] = [];
   for (const member of cluster.reporting) {
     const { longestStallMs } = member.report;
     const name = displayName(member);
-    const common = { severity: "WARNING", memberId: member.id } as const;
     if (longestStallMs > 1000 * THRESHOLDS.stallWarningSeconds) {
       problems.push(
         newProblem("event-loop-stalls", {
-          ...common,
+          memberId: member.id,
           summary: `${name}'s event loop is stalling for ${longestStallMs} ms at a time`,
           details: [
             "All requests wait during a stall.",
             'To find the cause, search the log for "event loop stalled".',
           ],
           checks: [...serviceChecks(cluster, member, "logs"), "etcdctl top"],
-          runbook: "runaway-client",
         }),
       );
     }
   }
-  if (cluster.leaderChanges > THRESHOLDS.leaderChangesWarningCount) {
+  if (cluster.leaderChanges > THRESHOLDS.leaderChangesNoticeCount) {
     problems.push(
       newProblem("leader-changes", {
-        severity: "WARNING",
         summary: `the leader changed ${cluster.leaderChanges} times in the last ${THRESHOLDS.leaderChangesWindowMinutes} minutes`,
         details: [
           "Leadership transfers are not counted. The likely causes are crashes, network problems, a slow disk or CPU starvation.",
         ],
-        runbook: "no-leader",
       }),
     );
   }

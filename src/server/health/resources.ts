@@ -4,6 +4,7 @@
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import type { Histogram } from "../../base/metrics.ts";
 import type { Resource, RestartRisk, TrustedCa } from "../../wire/generated/messages/quorate.ts";
+import type { ResourceKind, Severity } from "../../wire/problem-table.ts";
 import type { MemoryStats } from "../admission/memory-admission.ts";
 import { timeToLimitMs } from "../usage/usage.ts";
 
@@ -51,7 +52,7 @@ interface CertificateInUse {
 
 /** A usage measurement. See `Resource` for the meaning of `kind`, `scope` and `limit`. */
 interface Measurement {
-  readonly kind: "backend-quota" | "disk" | "inodes" | "memory" | "connections" | "prefix-quota";
+  readonly kind: ResourceKind;
   readonly scope?: string;
   readonly unit?: "bytes" | "count";
   readonly used: number;
@@ -82,18 +83,14 @@ function projectExhaustionMs(used: number, growthPerMs: number, limit: number): 
   return leftMs > MAX_PROJECTION_MS ? -1 : leftMs;
 }
 
-function severityOf({ kind, used, limit }: Measurement, exhaustedInMs: number): string {
+function severityOf({ kind, used, limit }: Measurement, exhaustedInMs: number): Severity | "" {
   const isWithin = (seconds: number): boolean =>
     exhaustedInMs >= 0 && exhaustedInMs < 1000 * seconds;
-  const isCritical =
-    // A full prefix is never critical, because its quota is working as intended and other clients
-    // are not affected.
-    kind !== "prefix-quota" &&
-    isWithin(THRESHOLDS.exhaustionCriticalSeconds) &&
-    used >= THRESHOLDS.exhaustionCriticalMinRatio * limit;
-  if (isCritical) return "CRITICAL";
   const isNearlyFull = used >= THRESHOLDS.usageWarningRatio * limit;
-  return isNearlyFull || isWithin(THRESHOLDS.exhaustionWarningSeconds) ? "WARNING" : "";
+  if (!isNearlyFull && !isWithin(THRESHOLDS.exhaustionWarningSeconds)) return "";
+  // A full prefix affects only its own clients, which is what its quota is for.
+  if (kind === "prefix-quota" || used < THRESHOLDS.exhaustionMinRatio * limit) return "NOTICE";
+  return isWithin(THRESHOLDS.exhaustionCriticalSeconds) ? "CRITICAL" : "WARNING";
 }
 
 /** Evaluates a measurement against the thresholds. */
@@ -136,6 +133,6 @@ export function evaluateMemory(
   const measurement = { kind: "memory", used: rssBytes, limit: limitBytes } as const;
   const resource = evaluateResource(measurement, pressure === "exhausted" ? 0 : exhaustedInMs);
   if (pressure === "exhausted") resource.severity = "CRITICAL";
-  if (pressure === "high") resource.severity ||= "WARNING";
+  if (pressure === "high" && resource.severity !== "CRITICAL") resource.severity = "WARNING";
   return resource;
 }

@@ -10,8 +10,8 @@ import { FollowerLagMeter } from "./follower-lag.ts";
 import { Health, type HealthSources } from "./health.ts";
 import { LinkMonitor } from "./link-monitor.ts";
 import { OutageRecorder } from "./outage-recorder.ts";
-import { StallMonitor, type StallMonitorDeps } from "./stall-monitor.ts";
 import { StarvationMeter } from "./starvation-meter.ts";
+import { WaitMonitor, type WaitMonitorDeps } from "./wait-monitor.ts";
 
 export interface HealthSubsystem {
   readonly reporter: Health;
@@ -20,14 +20,14 @@ export interface HealthSubsystem {
   readonly followerLag: FollowerLagMeter;
   readonly starvation: StarvationMeter;
   readonly elections: Elections;
-  readonly stalls: StallMonitor;
+  readonly waits: WaitMonitor;
   readonly outages: OutageRecorder;
 }
 
 interface HealthSubsystemDeps extends HealthSources {
   readonly auth: Pick<Authentication, "checkAdminCall">;
-  readonly reads: StallMonitorDeps["reads"];
-  readonly peerStatus: HealthSources["peerStatus"] & StallMonitorDeps["peerStatus"];
+  readonly reads: WaitMonitorDeps["reads"];
+  readonly peerStatus: HealthSources["peerStatus"] & WaitMonitorDeps["peerStatus"];
   readonly usage: UsageMonitor;
   readonly events: EventLog;
   readonly cpuMs: (() => number) | undefined;
@@ -40,8 +40,8 @@ export function createHealth(core: MemberCore, deps: HealthSubsystemDeps): Healt
   const links = new LinkMonitor({ ...core, starvation });
   const followerLag = new FollowerLagMeter(core);
   const elections = new Elections(core);
-  const stalls = new StallMonitor({ ...core, ...deps });
-  const outages = new OutageRecorder({ ...core, stalls, events });
+  const waits = new WaitMonitor({ ...core, ...deps });
+  const outages = new OutageRecorder({ ...core, waits, events });
   const instanceId = Buffer.from(random.fork("instance").bytes(8)).toString("hex");
   const reporter = new Health({
     ...core,
@@ -50,9 +50,9 @@ export function createHealth(core: MemberCore, deps: HealthSubsystemDeps): Healt
     followerLag,
     starvation,
     elections,
-    stalls,
+    waits,
     instanceId,
   });
   const diagnostics = new Diagnostics({ ...core, auth, usage, events });
-  return { reporter, diagnostics, links, followerLag, starvation, elections, stalls, outages };
+  return { reporter, diagnostics, links, followerLag, starvation, elections, waits, outages };
 }

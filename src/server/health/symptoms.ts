@@ -3,53 +3,35 @@
 // reported. deploy/alerts.yml tests the same measurements.
 //
 //   symptom                               measured by
-//   writes do not commit                  stall-monitor.ts, the alarms
-//   a member is not serving               stall-monitor.ts, the status poll
+//   writes do not commit                  wait-monitor.ts
+//   a member is not serving               wait-monitor.ts, the status poll
 //   requests are failing                  wire/request-outcomes.ts
-//   a client is locked out                auth/lockouts.ts
-//   a member would not survive a restart  the daemon, from its TLS files and flags
 //
 // A rule here states only what was measured. root-causes.ts adds what is known about the cause.
 
 import { shortDurationText } from "../../base/duration-text.ts";
 import { countOf, numberText, percentOf } from "../../base/english.ts";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
-import { minOf } from "../../base/lists.ts";
-import { printable } from "../../base/printable.ts";
-import type {
-  LockedOutClient,
-  MemberHealth,
-  Problem,
-} from "../../wire/generated/messages/quorate.ts";
-import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
-import { displayName, newProblem, requestTotals } from "../../wire/health-report.ts";
-import { selectorText } from "../admission/throttle-keys.ts";
-import { type Cluster, groupBy, namesOf, serviceChecks } from "./observation.ts";
-import { isStall } from "./stall-monitor.ts";
+import type { MemberHealth } from "../../wire/generated/messages/quorate.ts";
+import { displayName, requestTotals } from "../../wire/health-report.ts";
+import { type KnownProblem, newProblem } from "../../wire/problem-table.ts";
+import { type Cluster, namesOf, serviceChecks } from "./observation.ts";
+import { isLongWait } from "./wait-monitor.ts";
 
-export function findSymptoms(cluster: Cluster): Problem[] {
-  const writes = writeSymptoms(cluster);
-  return [
-    ...writes,
-    // If no write can succeed, every member is affected, and none of them is to blame for it.
-    ...(writes.length > 0 ? [] : memberSymptoms(cluster)),
-    ...requestSymptoms(cluster),
-    ...lockoutSymptoms(cluster),
-    ...restartSymptoms(cluster),
-  ];
+export function findSymptoms(cluster: Cluster): KnownProblem[] {
+  return [...writeSymptoms(cluster), ...memberSymptoms(cluster), ...requestSymptoms(cluster)];
 }
 
-function writeSymptoms(cluster: Cluster): Problem[] {
-  const { hasQuorum, reporter, reporting, alarms } = cluster;
-  const common = { severity: "CRITICAL", runbook: "not-serving" } as const;
+function writeSymptoms(cluster: Cluster): KnownProblem[] {
+  const { hasQuorum, reporter, reporting } = cluster;
   // A deposed leader may not have noticed yet, so there can be several.
   const leaders = reporting.filter(({ id, report }) => report.leaderId === id);
-  const waitsMs = leaders.map(({ report }) => report.stalls?.commitMs ?? 0);
+  const waitsMs = leaders.map(({ report }) => report.waits?.commitMs ?? 0);
   if (!hasQuorum) {
     const details = [`${reporter} has no leader, or cannot reach a quorum.`];
-    return [newProblem("writes-stalled", { ...common, summary: "writes cannot commit", details })];
+    return [newProblem("writes-not-committing", { summary: "writes cannot commit", details })];
   }
-  if (leaders.length > 0 && waitsMs.every(isStall)) {
+  if (leaders.length > 0 && waitsMs.every(isLongWait)) {
     const waited = shortDurationText(waitsMs[0]!);
     const missing = cluster.voters.filter(({ reachable }) => !reachable);
     const details = [
@@ -59,17 +41,12 @@ function writeSymptoms(cluster: Cluster): Problem[] {
         : []),
     ];
     const summary = "writes are not committing";
-    return [newProblem("writes-stalled", { ...common, summary, details })];
-  }
-  if (alarms.some(({ alarm }) => alarm === AlarmType.NOSPACE || alarm === AlarmType.CORRUPT)) {
-    const summary = "an alarm is active, and writes are rejected";
-    const checks = ["etcdctl alarm list"];
-    return [newProblem("writes-rejected", { ...common, summary, details: [], checks })];
+    return [newProblem("writes-not-committing", { summary, details })];
   }
   return [];
 }
 
-function memberSymptoms(cluster: Cluster): Problem[] {
+function memberSymptoms(cluster: Cluster): KnownProblem[] {
   const affected = cluster.members
     .map((member) => ({ member, findings: findingsOf(member) }))
     .filter(({ findings }) => findings.length > 0);
@@ -81,7 +58,6 @@ function memberSymptoms(cluster: Cluster): Problem[] {
       summary: `${name} ${findings[0]!.summary}`,
       details: findings.map(({ evidence }) => evidence),
       checks: serviceChecks(cluster, member, "logs"),
-      runbook: "not-serving",
     });
   });
 }
@@ -98,23 +74,23 @@ function findingsOf({ reachable, report }: MemberHealth): Finding[] {
   if (report?.quarantined || report?.sheddingClients) {
     return [{ summary: "is out of service", evidence: "It is rejecting its clients." }];
   }
-  const { commitMs = 0, applyMs = 0, readMs = 0, writeMs = 0, pauseMs = 0 } = report?.stalls ?? {};
-  const stalls = [
+  const { commitMs = 0, applyMs = 0, readMs = 0, writeMs = 0, pauseMs = 0 } = report?.waits ?? {};
+  const waits = [
     [applyMs, "is not keeping up with committed writes", "Its data is out of date by at least"],
     [commitMs, "is not committing writes", "It has been waiting for a commit or a leader for"],
     [readMs, "cannot serve linearizable reads", "It has served none of them for"],
     [writeMs, "is failing its clients' writes", "All of its writes have failed or been slow for"],
     [pauseMs, "is pausing repeatedly", "It has been freezing for over a second at a time for"],
   ] as const;
-  return stalls
-    .filter(([durationMs]) => isStall(durationMs))
+  return waits
+    .filter(([durationMs]) => isLongWait(durationMs))
     .map(([durationMs, summary, evidence]) => ({
       summary,
       evidence: `${evidence} ${shortDurationText(durationMs)}.`,
     }));
 }
 
-function requestSymptoms({ members, reporting }: Cluster): Problem[] {
+function requestSymptoms({ members, reporting }: Cluster): KnownProblem[] {
   const totals = requestTotals(members);
   // Evaluated separately, because successful reads would hide that every write is failing.
   const kinds = [
@@ -138,61 +114,6 @@ function requestSymptoms({ members, reporting }: Cluster): Problem[] {
           : []),
       ],
       checks: noun === "write" ? ["etcdctl top"] : [],
-      runbook: "failed-requests",
     });
-  });
-}
-
-function lockoutSymptoms({ reporting }: Cluster): Problem[] {
-  const lockouts = reporting.flatMap((member) =>
-    member.report.lockedOutClients.map((lockout) => ({ member, lockout })),
-  );
-  return groupBy(lockouts, ({ lockout }) => lockoutSummary(lockout)).map((group) => {
-    const [{ lockout }] = group;
-    const members = [...new Set(group.map(({ member }) => member))];
-    const rejections = group.reduce((sum, entry) => sum + entry.lockout.rejections, 0);
-    const idleMs = minOf(group.map((entry) => entry.lockout.idleMs));
-    return newProblem("client-locked-out", {
-      severity: "WARNING",
-      summary: lockoutSummary(lockout),
-      details: [
-        `${namesOf(members)} used to accept this client, but rejected its last ${countOf(rejections, "attempt")}, most recently ${shortDurationText(idleMs)} ago.`,
-        `Error: ${printable(lockout.error)}.`,
-      ],
-      runbook: "locked-out-client",
-    });
-  });
-}
-
-function lockoutSummary({ client, credential }: LockedOutClient): string {
-  const name = client === undefined ? "a client" : `the client ${selectorText(client)}`;
-  const reason =
-    credential === "permissions" ? "its requests are denied" : `its ${credential} is rejected`;
-  return printable(`${name} is locked out, because ${reason}`);
-}
-
-function restartSymptoms({ reporting }: Cluster): Problem[] {
-  return reporting.flatMap((member) => {
-    const name = displayName(member);
-    const common = { severity: "WARNING", memberId: member.id, runbook: "unsafe-restart" } as const;
-    return member.report.restartRisks.map(({ kind, error }) =>
-      kind === "force-new-cluster"
-        ? newProblem("force-new-cluster", {
-            ...common,
-            summary: `${name} was started with --force-new-cluster`,
-            details: [
-              `If ${name} starts with that flag again, it removes all other members and splits the cluster.`,
-              `Remove the flag from ${name}'s configuration first. This warning clears at its next startup.`,
-            ],
-          })
-        : newProblem("tls-files-unusable", {
-            ...common,
-            summary: `${name} would fail to start, because a certificate or key file is unusable`,
-            details: [
-              `Error: ${printable(error)}.`,
-              `${name} is still using its previous certificates. Fix the files before you restart it.`,
-            ],
-          }),
-    );
   });
 }

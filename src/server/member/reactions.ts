@@ -77,7 +77,7 @@ export class Reactions implements ApplyListener {
     snapshots.catchUp.tick();
     admission.memory.update();
     diskHealth.measure();
-    health.stalls.tick();
+    health.waits.tick();
     health.followerLag.tick();
     health.outages.tick();
     if (this.#isQuarantined) return;

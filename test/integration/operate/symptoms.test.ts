@@ -67,8 +67,8 @@ describe("symptoms", { concurrency: true }, () => {
     };
     const isLockedOut = async () => !/^quorate_locked_out_clients 0$/m.test(await get("/metrics"));
     await until(isLockedOut, { next: connectAll, what: "a lockout" });
-    assert.deepEqual((await ctl("status")).match(/^WARNING.*/gm), [
-      "WARNING  the client cn=app address=127.0.0.1 is locked out, because its certificate is rejected",
+    assert.deepEqual((await ctl("status")).match(/^(NOTICE|WARNING).*/gm), [
+      "NOTICE  the client cn=app address=127.0.0.1 is locked out, because its certificate is rejected",
     ]);
 
     const expiries = async () => (await get("/metrics")).match(/^quorate_certificate_expiry.*/gm);
@@ -116,9 +116,9 @@ describe("symptoms", { concurrency: true }, () => {
       await logIn("app", "old");
       status = await ctl("--user=root:pw", "status");
     };
-    await until(() => status.startsWith("DEGRADED"), { next: logInAll, what: "a lockout" });
-    assert.deepEqual(status.match(/^WARNING.*/gm), [
-      "WARNING  the client user=app address=127.0.0.1 is locked out, because its password is rejected",
+    await until(() => /^HEALTHY.*NOTICE/s.test(status), { next: logInAll, what: "a lockout" });
+    assert.deepEqual(status.match(/^(NOTICE|WARNING).*/gm), [
+      "NOTICE  the client user=app address=127.0.0.1 is locked out, because its password is rejected",
     ]);
     await logIn("app", "new");
     assert.match(await get("/metrics"), /^quorate_locked_out_clients 0$/m);

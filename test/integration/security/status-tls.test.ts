@@ -93,12 +93,12 @@ test("the endpoint has the wrong scheme", async () => {
   );
 });
 
-test("status warns about a connected client's certificate that expires tomorrow", async () => {
+test("status mentions a connected client's certificate that expires tomorrow", async () => {
   const { out, code } = await status(url, CA_FLAG, ...certFlags(ca.issue("app", { days: 1.5 })));
-  assert.equal(code, 1);
+  assert.equal(code, 0);
   assert.match(
     out,
-    /^WARNING {2}the client certificate "CN=app" expires in 1d 1\dh\n.* 127\.0\.0\.1/m,
+    /^NOTICE {2}the client certificate "CN=app" expires in 1d 1\dh\n.* 127\.0\.0\.1/m,
   );
 });
 

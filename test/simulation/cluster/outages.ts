@@ -34,7 +34,7 @@ const RETRY_MS: readonly number[] = [500, 3000];
 /** By then, a cluster without faults has formed. */
 const STARTUP_MS = 20_000;
 const KEY = Buffer.from("probe");
-const ALERT_METRICS = /^(quorate_(stall_seconds|caught_up)|etcd_server_(is|has)_leader)$/;
+const ALERT_METRICS = /^(quorate_(wait_seconds|caught_up)|etcd_server_(is|has)_leader)$/;
 
 /** The process that each node was running when the status was last requested, if any. */
 type QueriedMembers = Map<SimNode, Member | undefined>;

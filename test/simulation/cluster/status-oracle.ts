@@ -67,6 +67,7 @@ export class StatusOracle {
   #electionsInFaults = 0;
   #termBeforeFault: number | undefined;
   #failuresBeforeFault = 0;
+  readonly #crashedIds = new Set<bigint | undefined>();
   #hasHitLeader = false;
   #faultEndedAtMs = Number.NEGATIVE_INFINITY;
   /** When the latest query was sent. */
@@ -100,6 +101,7 @@ export class StatusOracle {
       world.nowMs < this.#faultEndedAtMs + DISRUPTION_WINDOW_MS;
     const fault = isRelapse ? { ...injected, codes: [...injected.codes, "link-lossy"] } : injected;
     this.#hasHitLeader = fault.nodes.some((node) => node === leader);
+    for (const node of fault.nodes) if (!node.isUp) this.#crashedIds.add(node.memberId);
     this.#termBeforeFault = this.#term;
     this.#failuresBeforeFault = this.#failureCount;
     const deadlineMs = world.nowMs + DIAGNOSED_WITHIN_MS;
@@ -190,10 +192,14 @@ export class StatusOracle {
     this.#observeUntil(query.isDone, QUERY_TIMEOUT_MS);
     const { status, problems } = diagnose(query.results());
     cluster.trace.add(`status ${status} ${problems.map(({ summary }) => summary).join("; ")}`);
-    // This warning is about the last 15 minutes, so it rightly outlasts the faults.
+    // These notices are about the last 15 minutes, so they rightly outlast the faults.
     const elections = this.#electionsInFaults + this.#term - (this.#termBeforeFault ?? this.#term);
-    const wereFrequent = elections > THRESHOLDS.leaderChangesWarningCount;
-    return problems.filter(({ code }) => !(code === "leader-changes" && wereFrequent));
+    const wereFrequent = elections > THRESHOLDS.leaderChangesNoticeCount;
+    return problems.filter(({ code, severity, memberId }) => {
+      if (severity !== "NOTICE") return true;
+      if (code === "member-crashed") return !this.#crashedIds.has(memberId);
+      return !(code === "leader-changes" && wereFrequent);
+    });
   }
 
   get #term(): number {

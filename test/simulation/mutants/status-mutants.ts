@@ -5,9 +5,9 @@ import { Raft } from "../../../src/raft/raft.ts";
 import { Elections } from "../../../src/server/health/elections.ts";
 import { LinkHistory } from "../../../src/server/health/link-history.ts";
 import { LinkMonitor } from "../../../src/server/health/link-monitor.ts";
-import { StallMonitor } from "../../../src/server/health/stall-monitor.ts";
 import { StarvationMeter } from "../../../src/server/health/starvation-meter.ts";
-import { newStalls, type PeerLink } from "../../../src/wire/generated/messages/quorate.ts";
+import { WaitMonitor } from "../../../src/server/health/wait-monitor.ts";
+import { newWaits, type PeerLink } from "../../../src/wire/generated/messages/quorate.ts";
 import { RequestCounter } from "../../../src/wire/request-outcomes.ts";
 import type { PlanOverrides } from "../cluster/swarm.ts";
 import type { Mutant } from "./mutants.ts";
@@ -15,7 +15,7 @@ import { combine, replace, replaceGetter } from "./replace.ts";
 
 const during = (...incidents: string[]): PlanOverrides => ({ diagnosis: true, incidents });
 
-const hideStalls = (): (() => void) => replace(StallMonitor.prototype, "report", () => newStalls);
+const hideWaits = (): (() => void) => replace(WaitMonitor.prototype, "report", () => newWaits);
 
 export const statusMutants: readonly Mutant[] = [
   {
@@ -71,13 +71,13 @@ export const statusMutants: readonly Mutant[] = [
       combine(
         replace(RequestCounter.prototype, "recordAbandoned", () => () => {}),
         replace(RequestCounter.prototype, "recordResponse", () => () => {}),
-        hideStalls(),
+        hideWaits(),
       ),
   },
   {
     name: "no metric shows that commits have stopped",
     overrides: { outages: true, members: 1, faults: ["hungDisk"] },
     violates: /^a critical alert's condition is met while no write commits/,
-    inject: hideStalls,
+    inject: hideWaits,
   },
 ];

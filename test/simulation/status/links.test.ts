@@ -27,7 +27,7 @@ test("a fault of the leader's network explains a follower's repeated snapshots",
     options: { snapshotCount: 20, snapshotCatchupEntries: 5 },
   });
   const { world } = cluster;
-  cluster.kill(3);
+  cluster.stop(3);
   cluster.putMany(cluster.member(1), 100);
   assert.ok(cluster.awaitResponses());
   world.machine(3n).disk.availableBytes = 0;

@@ -10,16 +10,16 @@ import { CRITICAL_ALERTS } from "../../support/critical-alerts.ts";
 import { dropMessages } from "../roles.ts";
 import { TestCluster } from "../test-cluster.ts";
 
-/** Evaluates the condition of EtcdWritesStalled. */
+/** Evaluates the condition of EtcdWritesNotCommitting. */
 function isAlerting(cluster: TestCluster): boolean {
   const pages = cluster.running.map((member) => {
     const { health, guard } = cluster.node(cluster.numberOf(member)).api!;
     const serverInfo = { runtimeVersion: "", featureGates: [] };
     const metrics = memberMetrics({ member, health, guard, serverInfo });
-    const needed = metrics.filter(({ name }) => /stall_seconds|caught_up|_leader$/.test(name));
+    const needed = metrics.filter(({ name }) => /wait_seconds|caught_up|_leader$/.test(name));
     return [...renderMetrics(needed, /* includeNames */ false)].join("");
   });
-  return CRITICAL_ALERTS["EtcdWritesStalled"]!.isMet(pages, cluster.size);
+  return CRITICAL_ALERTS["EtcdWritesNotCommitting"]!.isMet(pages, cluster.size);
 }
 
 /** Returns m1's summary as it would be without any cause check. */

@@ -27,8 +27,8 @@ export const HealthReportRequest_DESCRIPTOR: MessageDescriptor<HealthReportReque
 export const HealthReport_DESCRIPTOR: MessageDescriptor<HealthReport, HealthReportInit> = /* @__PURE__ */ describeMessage("quoratepb.HealthReport", "proto3", "header:1m status:2s summary:3s reporter_id:4U unix_ms:5i leader_id:6U fault_tolerance:7n members:8m* problems:9m* prefix_quotas:10m* auto_maintenance:11s endpoints:12m* reporter_instance:30s", () => [ResponseHeader_DESCRIPTOR, MemberHealth_DESCRIPTOR, Problem_DESCRIPTOR, Resource_DESCRIPTOR, EndpointStatus_DESCRIPTOR]);
 export const EndpointStatus_DESCRIPTOR: MessageDescriptor<EndpointStatus, EndpointStatusInit> = /* @__PURE__ */ describeMessage("quoratepb.EndpointStatus", "proto3", "endpoint:1s member:2s leader:3s has_quorum:4t error:5s");
 export const MemberHealth_DESCRIPTOR: MessageDescriptor<MemberHealth, MemberHealthInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberHealth", "proto3", "id:1U name:2s peer_urls:3s* client_urls:4s* role:5s status:6s reachable:7t probe_error:8s raft_connected:9t last_contact_ms:10i etcd_version:11s raft_lag:12i revision:13i checksum:14s compared_index:15i diverged:16t report:17m probe_error_kind:18s", () => [MemberReport_DESCRIPTOR]);
-export const MemberReport_DESCRIPTOR: MessageDescriptor<MemberReport, MemberReportInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberReport", "proto3", "version:1s etcd_version:2s supervisor:3s leader_id:4U applied_index:5i db_size:6i db_size_in_use:7i resources:8m* certificates:9m* requests:10m longest_stall_ms:12i backup:13m throttles:14m* quarantined:20t repair_error:21s disputed_by:22U* withheld_from:23U* unverified_copies:24U* evicted_data_paths:25s* compaction_debt:26i retention_cut_short:88t write_slowdown_percent:27i needed_wal_index:30i repeated_snapshots_to:31U* disk_stalled:38t shedding_clients:39t disk_stall_ms:40i longest_disk_stall_ms:41i wal_sync_ms:42i* gave_up_leadership:43t links:46m* starved_percent:47i settings:56m* repair_count:57i last_repair_age_ms:58i recent_restarts:59i recent_crashes:64i stalls:65m locked_out_clients:66m* restart_risks:67m* trusted_cas:70m* peer_port_admits_clients:71t most_connected_address:72s leader_priority:80i follower_lags:92m*", () => [Resource_DESCRIPTOR, Certificate_DESCRIPTOR, RequestCounts_DESCRIPTOR, BackupHealth_DESCRIPTOR, Throttle_DESCRIPTOR, PeerLink_DESCRIPTOR, Setting_DESCRIPTOR, Stalls_DESCRIPTOR, LockedOutClient_DESCRIPTOR, RestartRisk_DESCRIPTOR, TrustedCa_DESCRIPTOR, FollowerLag_DESCRIPTOR]);
-export const Stalls_DESCRIPTOR: MessageDescriptor<Stalls, StallsInit> = /* @__PURE__ */ describeMessage("quoratepb.Stalls", "proto3", "commit_ms:1i apply_ms:2i read_ms:3i write_ms:4i pause_ms:5i");
+export const MemberReport_DESCRIPTOR: MessageDescriptor<MemberReport, MemberReportInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberReport", "proto3", "version:1s etcd_version:2s supervisor:3s leader_id:4U applied_index:5i db_size:6i db_size_in_use:7i resources:8m* certificates:9m* requests:10m longest_stall_ms:12i backup:13m throttles:14m* quarantined:20t repair_error:21s disputed_by:22U* withheld_from:23U* unverified_copies:24U* evicted_data_paths:25s* compaction_debt:26i retention_cut_short:88t write_slowdown_percent:27i needed_wal_index:30i repeated_snapshots_to:31U* disk_stalled:38t shedding_clients:39t disk_stall_ms:40i longest_disk_stall_ms:41i wal_sync_ms:42i* gave_up_leadership:43t links:46m* starved_percent:47i settings:56m* repair_count:57i last_repair_age_ms:58i recent_crashes:64i waits:65m locked_out_clients:66m* restart_risks:67m* trusted_cas:70m* peer_port_admits_clients:71t most_connected_address:72s leader_priority:80i follower_lags:92m*", () => [Resource_DESCRIPTOR, Certificate_DESCRIPTOR, RequestCounts_DESCRIPTOR, BackupHealth_DESCRIPTOR, Throttle_DESCRIPTOR, PeerLink_DESCRIPTOR, Setting_DESCRIPTOR, Waits_DESCRIPTOR, LockedOutClient_DESCRIPTOR, RestartRisk_DESCRIPTOR, TrustedCa_DESCRIPTOR, FollowerLag_DESCRIPTOR]);
+export const Waits_DESCRIPTOR: MessageDescriptor<Waits, WaitsInit> = /* @__PURE__ */ describeMessage("quoratepb.Waits", "proto3", "commit_ms:1i apply_ms:2i read_ms:3i write_ms:4i pause_ms:5i");
 export const LockedOutClient_DESCRIPTOR: MessageDescriptor<LockedOutClient, LockedOutClientInit> = /* @__PURE__ */ describeMessage("quoratepb.LockedOutClient", "proto3", "credential:1s client:2m error:3s rejections:4i idle_ms:5i", () => [ClientSelector_DESCRIPTOR]);
 export const RestartRisk_DESCRIPTOR: MessageDescriptor<RestartRisk, RestartRiskInit> = /* @__PURE__ */ describeMessage("quoratepb.RestartRisk", "proto3", "kind:1s error:2s");
 export const TrustedCa_DESCRIPTOR: MessageDescriptor<TrustedCa, TrustedCaInit> = /* @__PURE__ */ describeMessage("quoratepb.TrustedCa", "proto3", "subject:1s expires_unix_ms:2i signs_member:3t clients:4m* client_count:5i", () => [CaClient_DESCRIPTOR]);
@@ -954,9 +954,8 @@ export interface MemberReport {
   settings: Setting[];
   repairCount: number;
   lastRepairAgeMs: number;
-  recentRestarts: number;
   recentCrashes: number;
-  stalls: Stalls | undefined;
+  waits: Waits | undefined;
   lockedOutClients: LockedOutClient[];
   restartRisks: RestartRisk[];
   trustedCas: TrustedCa[];
@@ -1002,9 +1001,8 @@ export interface MemberReportInit {
   readonly settings?: readonly (SettingInit | Uint8Array)[] | undefined;
   readonly repairCount?: number | undefined;
   readonly lastRepairAgeMs?: number | undefined;
-  readonly recentRestarts?: number | undefined;
   readonly recentCrashes?: number | undefined;
-  readonly stalls?: StallsInit | Uint8Array | undefined;
+  readonly waits?: WaitsInit | Uint8Array | undefined;
   readonly lockedOutClients?: readonly (LockedOutClientInit | Uint8Array)[] | undefined;
   readonly restartRisks?: readonly (RestartRiskInit | Uint8Array)[] | undefined;
   readonly trustedCas?: readonly (TrustedCaInit | Uint8Array)[] | undefined;
@@ -1038,7 +1036,7 @@ export function encodeMemberReport(m: MemberReportInit): Uint8Array {
   return encodeMessage(MemberReport_DESCRIPTOR, m);
 }
 
-export interface Stalls {
+export interface Waits {
   commitMs: number;
   applyMs: number;
   readMs: number;
@@ -1046,7 +1044,7 @@ export interface Stalls {
   pauseMs: number;
 }
 
-export interface StallsInit {
+export interface WaitsInit {
   readonly commitMs?: number | undefined;
   readonly applyMs?: number | undefined;
   readonly readMs?: number | undefined;
@@ -1054,28 +1052,28 @@ export interface StallsInit {
   readonly pauseMs?: number | undefined;
 }
 
-export function newStalls(): Stalls {
-  return newMessage(Stalls_DESCRIPTOR);
+export function newWaits(): Waits {
+  return newMessage(Waits_DESCRIPTOR);
 }
 
-export function decodeStalls(bytes: Uint8Array, start = 0, end: number = bytes.length): Stalls {
-  return readStalls(new Reader(bytes, start, end), newStalls());
+export function decodeWaits(bytes: Uint8Array, start = 0, end: number = bytes.length): Waits {
+  return readWaits(new Reader(bytes, start, end), newWaits());
 }
 
-export function readStalls(r: Reader, m: Stalls): Stalls {
-  return readMessage(r, Stalls_DESCRIPTOR, m);
+export function readWaits(r: Reader, m: Waits): Waits {
+  return readMessage(r, Waits_DESCRIPTOR, m);
 }
 
-export function sizeStalls(m: StallsInit): number {
-  return sizeMessage(Stalls_DESCRIPTOR, m);
+export function sizeWaits(m: WaitsInit): number {
+  return sizeMessage(Waits_DESCRIPTOR, m);
 }
 
-export function writeStalls(m: StallsInit, target: Uint8Array, at: number): number {
-  return writeMessage(Stalls_DESCRIPTOR, m, target, at);
+export function writeWaits(m: WaitsInit, target: Uint8Array, at: number): number {
+  return writeMessage(Waits_DESCRIPTOR, m, target, at);
 }
 
-export function encodeStalls(m: StallsInit): Uint8Array {
-  return encodeMessage(Stalls_DESCRIPTOR, m);
+export function encodeWaits(m: WaitsInit): Uint8Array {
+  return encodeMessage(Waits_DESCRIPTOR, m);
 }
 
 export interface LockedOutClient {

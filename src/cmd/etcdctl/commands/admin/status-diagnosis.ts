@@ -13,12 +13,8 @@ import {
   newHealthReport,
   type Problem,
 } from "../../../../wire/generated/messages/quorate.ts";
-import {
-  displayName,
-  memberNameById,
-  newProblem,
-  summarize,
-} from "../../../../wire/health-report.ts";
+import { displayName, memberNameById, summarize } from "../../../../wire/health-report.ts";
+import { hasCode, newProblem, type Severity } from "../../../../wire/problem-table.ts";
 import type { FailureExplanation } from "./status-tls.ts";
 
 export type EndpointFailure =
@@ -71,12 +67,17 @@ export function diagnose(results: readonly EndpointResult[]): HealthReport {
     .filter(({ failure }) => failure.kind !== "connection")
     .map(({ endpoint }) => memberAt(best, endpoint)?.id);
   merged.problems = merged.problems.map((problem) =>
-    problem.code === "member-unreachable" && runningMemberIds.includes(problem.memberId)
+    hasCode(problem, "member-unreachable") && runningMemberIds.includes(problem.memberId)
       ? partitionedProblem(best, problem.memberId, "responds to this client")
       : problem,
   );
   const unexplained = unexplainedFailures(best, failed);
-  const problems = [...merged.problems, ...endpointProblems(unexplained, "WARNING")];
+  // If every member has responded, a failed endpoint says nothing about the cluster.
+  const haveAllResponded = best.members.every(({ id }) =>
+    reports.some(({ reporterId }) => reporterId === id),
+  );
+  const severity = haveAllResponded ? "NOTICE" : "WARNING";
+  const problems = [...merged.problems, ...endpointProblems(unexplained, severity)];
   return { ...merged, ...summarize({ ...merged, problems }) };
 }
 
@@ -203,7 +204,6 @@ function findDuplicateMembers(results: readonly EndpointResult[]): Problem[] {
     if (processCount === 1) return [];
     const memberId = sameId[0]!.report.reporterId;
     return newProblem("duplicate-member", {
-      severity: "CRITICAL",
       memberId,
       summary: `${processCount} processes share the member ID ${memberId.toString(16)}`,
       details: [
@@ -214,7 +214,6 @@ function findDuplicateMembers(results: readonly EndpointResult[]): Problem[] {
         "This happens if a data directory or disk image is copied, or if separate clusters have the same peer URLs and token.",
         "The processes may have accepted different writes. Stop the clients, save a snapshot of each process, and keep only one of them running.",
       ],
-      runbook: "split-brain",
     });
   });
 }
@@ -227,7 +226,6 @@ function membershipText(report: HealthReport): string {
 function splitBrain(quorums: readonly HealthReport[]): Problem {
   const leaders = quorums.map((report) => memberNameById(report, report.leaderId));
   return newProblem("split-brain", {
-    severity: "CRITICAL",
     summary: `split brain: ${listOf(leaders)} are both leaders and both accept writes`,
     details: [
       ...quorums.map(
@@ -237,19 +235,16 @@ function splitBrain(quorums: readonly HealthReport[]): Problem {
       "This happens if a member is bootstrapped again, restored from a backup or started with --force-new-cluster while the old members are still running.",
       "Only one side's writes can be kept. Stop the clients, save a snapshot of each side, and do not reconnect the sides.",
     ],
-    runbook: "split-brain",
   });
 }
 
 function differentClusters(reports: readonly HealthReport[]): Problem {
   return newProblem("different-clusters", {
-    severity: "UNKNOWN",
     summary: "the endpoints belong to different clusters",
     details: [
       ...reports.map((report) => `${reporterName(report)} is in ${membershipText(report)}.`),
       "Check --endpoints. If one cluster was restored from a backup of the other, stop the old cluster.",
     ],
-    runbook: "split-brain",
   });
 }
 
@@ -270,12 +265,14 @@ function mergeReport(merged: HealthReport, other: HealthReport): void {
   const state = hasQuorum(other) ? "and still has a quorum" : "but cannot reach a quorum";
   const isolated = partitionedProblem(merged, memberId, `responds to this client ${state}`);
   const isUnreachable = (problem: Problem): boolean =>
-    problem.code === "member-unreachable" && problem.memberId === memberId;
+    hasCode(problem, "member-unreachable") && problem.memberId === memberId;
   // The member is unreachable for its peers, so only its own report covers local problems, such as
   // certificates and disks.
   const localProblems = other.problems.filter(
     (problem) =>
-      problem.memberId === memberId && !/^(no-quorum|no-leader|link-)/.test(problem.code),
+      problem.memberId === memberId &&
+      !hasCode(problem, "no-quorum", "no-leader") &&
+      problem.runbook !== "network",
   );
   // A `HealthReport` lists members, and each of them has a nested `report` about that member alone.
   const selfReported = other.members.find(({ id }) => id === memberId);
@@ -298,7 +295,6 @@ function partitionedProblem(report: HealthReport, memberId: bigint, evidence: st
   const observer = reporterName(report);
   const { probeError } = report.members.find(({ id }) => id === memberId)!;
   return newProblem("member-partitioned", {
-    severity: "WARNING",
     memberId,
     summary: `${name} is running but cannot be reached by ${observer}`,
     details: [
@@ -306,21 +302,18 @@ function partitionedProblem(report: HealthReport, memberId: bigint, evidence: st
       `${name} ${evidence}.`,
       "The cause is not known. Check the peer URLs and the allowed certificate names, and then the network between the members.",
     ],
-    runbook: "network",
   });
 }
 
 function staleMember(cluster: HealthReport, stale: HealthReport): Problem {
   const name = reporterName(stale);
   return newProblem("stale-member", {
-    severity: "WARNING",
     summary: `${name} is running but is not in ${reporterName(cluster)}'s member list`,
     details: [
       `${name} is in ${membershipText(stale)}.`,
       `${reporterName(cluster)} is in ${membershipText(cluster)}.`,
       `If ${name} is left over from a member removal, a restore or a forced recovery, stop it. It serves stale reads, and could form a second quorum with other old members.`,
     ],
-    runbook: "split-brain",
   });
 }
 
@@ -333,7 +326,9 @@ const MIN_BROKEN_LINK_MS = 15_000;
  */
 function brokenLinks(best: HealthReport, other: HealthReport): Problem[] {
   const name = reporterName(other);
-  const isExplained = best.problems.some(({ code }) => /^(link-|cpu-starvation)/.test(code));
+  const isExplained = best.problems.some(
+    (problem) => problem.code.startsWith("link-") || hasCode(problem, "cpu-starvation"),
+  );
   const isBroken = ({ reachable, status, lastContactMs }: MemberHealth): boolean => {
     if (status === "TLS error") return true;
     return !reachable && !isExplained && (lastContactMs < 0 || lastContactMs >= MIN_BROKEN_LINK_MS);
@@ -344,7 +339,6 @@ function brokenLinks(best: HealthReport, other: HealthReport): Problem[] {
   if (unreachable.length === 0) return [];
   return [
     newProblem("peer-link", {
-      severity: "WARNING",
       memberId: other.reporterId,
       summary: `${name} cannot reach ${listOf(unreachable.map(displayName))}`,
       details: unreachable.map(
@@ -368,7 +362,7 @@ function refineNoQuorum(
   reports: readonly HealthReport[],
   failed: readonly FailedEndpoint[],
 ): Problem {
-  if (problem.code !== "no-quorum") return problem;
+  if (!hasCode(problem, "no-quorum")) return problem;
   const best = reports[0]!;
   const voters = best.members.filter(({ role }) => role !== "learner");
   const votersWithoutReport = voters.filter(
@@ -442,17 +436,14 @@ function unexplainedFailures(
     if (isRedacted) return !hasUnreachable;
     const member = memberAt(report, endpoint);
     const isStarved = report.problems.some(
-      ({ code, memberId }) => code === "cpu-starvation" && memberId === member?.id,
+      (problem) => hasCode(problem, "cpu-starvation") && problem.memberId === member?.id,
     );
     return member?.reachable !== false && !isStarved;
   });
 }
 
 /** Returns one problem per distinct cause, the most specific first. */
-function endpointProblems(
-  failed: readonly FailedEndpoint[],
-  severity: "WARNING" | "UNKNOWN",
-): Problem[] {
+function endpointProblems(failed: readonly FailedEndpoint[], severity: Severity): Problem[] {
   const problems = new Map<string, Problem>();
   const order = ["tls", "auth", "unsupported", "connection"];
   const sorted = failed.toSorted(
@@ -473,11 +464,10 @@ function endpointProblems(
       summary: isConnection ? `${summary} ${target}` : summary,
       details: [
         ...sameCause.map((item) => `${item.endpoint}: ${item.failure.message}.`),
-        isConnection && severity === "WARNING"
+        isConnection && severity !== "UNKNOWN"
           ? "Check --endpoints, and the network between this client and the member."
           : advice,
       ],
-      runbook: failure.kind === "tls" ? "certificates" : isConnection ? "member-down" : undefined,
     });
     problems.set(summary + advice, problem);
   }

@@ -20,12 +20,11 @@ import {
   backupText,
   displayName,
   memberNameById,
-  recentlyRestarted,
   requestTotals,
   resourceName,
-  settingDifferences,
   usageText,
 } from "../../../../wire/health-report.ts";
+import { severityRank } from "../../../../wire/problem-table.ts";
 import { ESCAPE } from "../../../common/console.ts";
 import { alignedTable } from "../../../common/printers.ts";
 
@@ -34,6 +33,7 @@ const WRAP_COLUMNS = 80;
 /** ANSI color codes. */
 const COLORS: Readonly<Record<string, number>> = {
   HEALTHY: 32,
+  NOTICE: 36,
   DEGRADED: 33,
   WARNING: 33,
   CRITICAL: 31,
@@ -117,7 +117,7 @@ function resourceTable({ members, prefixQuotas }: HealthReport): string {
   ];
   // Severity counts double so that it always outweighs the used fraction, which is at most 1.
   const score = ({ severity, used, limit }: Resource): number =>
-    2 * ["", "WARNING", "CRITICAL"].indexOf(severity) + (limit > 0 ? Math.min(1, used / limit) : 0);
+    2 * severityRank({ severity }) + (limit > 0 ? Math.min(1, used / limit) : 0);
   const worst = new Map<string, (typeof all)[number]>();
   for (const resource of all) {
     const currentWorst = worst.get(resource.kind);
@@ -140,10 +140,8 @@ function summaryLines(report: HealthReport): string {
   const lines = [
     ["Requests:", requestsText(report)],
     ...flowControlLines(report).map((line, at) => [at === 0 ? "Writes:" : "", line] as const),
-    ["Throttles:", throttlesText(report)],
     ["Disks:", unmeasuredDisksText(report)],
     ...backupLines(report).map((line, at) => [at === 0 ? "Backup:" : "", line] as const),
-    ...rollingChangeLines(report).map((line, at) => [at === 0 ? "Settings:" : "", line] as const),
     ...trustedCaLines(report).map((line, at) => [at === 0 ? "CAs:" : "", line] as const),
     ["View:", `the cluster as seen by ${memberNameById(report, report.reporterId)} (${endpoints})`],
   ] as const;
@@ -163,13 +161,6 @@ function requestsText({ members }: HealthReport): string {
     ...failureText(failedReads, reads, "read"),
   ];
   return parts.length === 0 ? "" : `${parts.join(" and ")} failed in the last minute`;
-}
-
-/** A temporary rate limit is not a problem, but it explains why a client is slow. */
-function throttlesText({ members, reporterId, problems }: HealthReport): string {
-  const count = members.find(({ id }) => id === reporterId)?.report?.throttles.length ?? 0;
-  const problemCount = problems.filter(({ code }) => code === "throttle-active").length;
-  return count > problemCount ? `${count} active; see "etcdctl throttle list"` : "";
 }
 
 function flowControlLines({ members }: HealthReport): string[] {
@@ -239,15 +230,6 @@ function trustedCaLines({ members }: HealthReport): string[] {
   );
   if (lines.length === 0 || silent.length === 0) return lines;
   return [...lines, `not included: ${listOf(silent)} (only one trusted CA, or no report)`];
-}
-
-/** Lists the settings that differ while that is not yet reported as a problem. */
-function rollingChangeLines({ members }: HealthReport): string[] {
-  const restarted = recentlyRestarted(members).map(displayName);
-  const differences = settingDifferences(members);
-  if (restarted.length === 0 || differences.length === 0) return [];
-  const reason = `a rolling change may be in progress, because ${listOf(restarted)} restarted recently`;
-  return [reason, ...differences];
 }
 
 function problemText(problem: Problem, colorize: (word: string) => string): string {

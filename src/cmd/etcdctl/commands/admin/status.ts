@@ -7,6 +7,7 @@ import {
   type HealthReport,
   HealthReport_DESCRIPTOR,
 } from "../../../../wire/generated/messages/quorate.ts";
+import { hasCode } from "../../../../wire/problem-table.ts";
 import { STATUS_PING_PAYLOAD } from "../../../../wire/rpc.ts";
 import { Code } from "../../../../wire/status.ts";
 import { badArguments, Exit } from "../../../common/exit.ts";
@@ -125,7 +126,7 @@ TIME UNTIL FULL is projected from recent growth. A "-" means that the resource i
 run out within a year.
 
 Exit codes:
-  0  HEALTHY
+  0  HEALTHY   there is no problem, or only a NOTICE
   1  DEGRADED  the cluster is serving but needs attention
   2  CRITICAL  clients are failing, or soon will be
   3  UNKNOWN   no report could be obtained, or the command line is invalid`,
@@ -139,7 +140,7 @@ Exit codes:
         report = await checkCluster(session, cluster.value);
         // If the leader was removed from the cluster between two members' reports, those reports
         // look like a split brain. Check again to rule that out.
-        if (report.problems.some(({ code }) => code === "split-brain")) {
+        if (report.problems.some((problem) => hasCode(problem, "split-brain"))) {
           await session.deps.sleep(RECHECK_AFTER_MS);
           report = await checkCluster(session, cluster.value);
         }

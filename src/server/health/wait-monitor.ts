@@ -6,14 +6,14 @@
 // the log after its client has given up. Only a disk that hangs on an idle member goes unnoticed
 // until the next write.
 //
-// A stall ends on evidence of success, not for lack of evidence of failure. A member that has just
+// A wait ends on evidence of success, not for lack of evidence of failure. A member that has just
 // started, resumed or found a leader has nothing waiting, but may be unable to serve all the same.
 
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import type { Clock } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { Backend } from "../../storage/backend.ts";
-import type { Stalls } from "../../wire/generated/messages/quorate.ts";
+import type { Waits } from "../../wire/generated/messages/quorate.ts";
 import type { PeerStatus } from "../cluster/peer-status.ts";
 import type { MemberOptions } from "../options.ts";
 import type { PauseMeter } from "../pause-meter.ts";
@@ -31,12 +31,12 @@ const MAX_PAUSE_GAP_MS = 10_000;
 
 const IGNORE_RESULT: ReadWaiter = { ready() {}, fail() {} };
 
-/** Reports whether a value of `Stalls` is long enough to be a symptom. */
-export function isStall(durationMs: number): boolean {
-  return durationMs > 1000 * THRESHOLDS.maxStallSeconds;
+/** Reports whether a value of `Waits` is long enough to be a symptom. */
+export function isLongWait(durationMs: number): boolean {
+  return durationMs > 1000 * THRESHOLDS.maxWaitSeconds;
 }
 
-export interface StallMonitorDeps {
+export interface WaitMonitorDeps {
   readonly clock: Pick<Clock, "monotonicMs">;
   readonly options: Pick<MemberOptions, "tickMs">;
   readonly pauses: Pick<PauseMeter, "tickDelayMs">;
@@ -50,8 +50,8 @@ export interface StallMonitorDeps {
   readonly peerStatus: Pick<PeerStatus, "highestAppliedIndex">;
 }
 
-export class StallMonitor {
-  readonly #deps: StallMonitorDeps;
+export class WaitMonitor {
+  readonly #deps: WaitMonitorDeps;
   readonly #startedMs: number;
   readonly #commits = new IndexLag();
   readonly #applies = new IndexLag();
@@ -61,7 +61,7 @@ export class StallMonitor {
   readonly #absence: Absence;
   #failedWrites = 0;
 
-  constructor(deps: StallMonitorDeps) {
+  constructor(deps: WaitMonitorDeps) {
     this.#deps = deps;
     this.#startedMs = deps.clock.monotonicMs();
     this.#absence = new Absence(deps);
@@ -98,7 +98,7 @@ export class StallMonitor {
     const { waitingSinceMs } = reads;
     this.#reads.update(nowMs, reads.servedCount, nowMs - (waitingSinceMs ?? nowMs) > LONG_READ_MS);
     // The clients may have moved to other members, so find out when this one has recovered.
-    const needsProbe = isStall(this.#reads.durationMs) && waitingSinceMs === undefined;
+    const needsProbe = isLongWait(this.#reads.durationMs) && waitingSinceMs === undefined;
     if (needsProbe && !this.#isBlocked) reads.wait(IGNORE_RESULT);
 
     const { succeededPromptly, failed } = metrics.requests.writes;
@@ -106,8 +106,8 @@ export class StallMonitor {
     this.#failedWrites = failed;
   }
 
-  report(): Stalls {
-    // A stall may have ended since the last tick, and so may a pause.
+  report(): Waits {
+    // A wait may have ended since the last tick, and so may a pause.
     const nowMs = this.#deps.clock.monotonicMs();
     this.#updateLags(nowMs);
     this.#absence.update(nowMs);
@@ -139,12 +139,12 @@ export class StallMonitor {
 
 /**
  * Tracks the time for which a member has not been able to serve a linearizable read, even if no
- * client has sent one. An absence begins with a startup, or with a stall in which the member was
+ * client has sent one. An absence begins with a startup, or with a period in which the member was
  * paused or had no leader. It ends when the member has proved that it has caught up.
  */
 class Absence {
   sinceMs: number | undefined;
-  readonly #deps: StallMonitorDeps;
+  readonly #deps: WaitMonitorDeps;
   /** When the member was last running and in contact with a leader. */
   #contactMs: number;
   /** When that contact was last found to be overdue. */
@@ -152,7 +152,7 @@ class Absence {
   #isPublished = false;
   #isProbing = false;
 
-  constructor(deps: StallMonitorDeps) {
+  constructor(deps: WaitMonitorDeps) {
     this.#deps = deps;
     this.sinceMs = this.#contactMs = deps.clock.monotonicMs();
   }
@@ -164,7 +164,7 @@ class Absence {
 
   update(nowMs: number): void {
     const { raft, options } = this.#deps;
-    if (isStall(nowMs - this.#contactMs - options.tickMs)) {
+    if (isLongWait(nowMs - this.#contactMs - options.tickMs)) {
       this.sinceMs ??= this.#contactMs;
       this.#overdueMs = nowMs;
     }
