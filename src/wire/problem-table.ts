@@ -30,13 +30,13 @@ export type ProblemCode =
   | ("disk-stalled" | "slow-disk" | "cpu-starvation" | "event-loop-stalls" | "clock-skew")
   | `link-${"one-way" | "down" | "lossy" | "slow"}`
   | ("no-fault-tolerance" | "force-new-cluster" | "tls-files-unusable" | "certificate-expiry")
-  | ("backup-failed" | "continuous-backup-failing" | "backup-lost")
+  | ("backup-failed" | "continuous-backup-failing" | "backup-lost" | "retention-cut-short")
   | ("config-drift" | "peer-port-admits-clients" | "client-locked-out" | "throttle-active")
   | ("split-brain" | "duplicate-member" | "stale-member" | "member-partitioned" | "peer-link")
   | ("different-clusters" | `endpoint-${"connection" | "tls" | "auth" | "unsupported"}`);
 
 interface ProblemType {
-  /** A symptom is what clients experience, a cause can make requests fail now, and a risk cannot. */
+  /** A symptom is what clients experience, and a cause, unlike a risk, can bring it about. */
   readonly kind: "symptom" | "cause" | "risk";
   /** The first one is the default. */
   readonly severities: readonly [Severity, ...Severity[]];
@@ -101,6 +101,8 @@ export const PROBLEMS: Readonly<Record<ProblemCode, ProblemType>> = {
   "evicted-data": risk(["NOTICE"], "member-down"),
   /** The backend quota is filling up. */
   "backend-quota": risk(["NOTICE", "WARNING", "CRITICAL"], "database-space"),
+  /** History that `--auto-compaction-retention` would keep did not fit, and was compacted. */
+  "retention-cut-short": risk(["NOTICE"], "database-space"),
   /** A prefix quota is filling up. */
   "prefix-quota": risk(["NOTICE"], "database-space"),
   /** A file system is filling up. */
@@ -171,7 +173,7 @@ export const PROBLEMS: Readonly<Record<ProblemCode, ProblemType>> = {
   "peer-link": cause(["WARNING"], "network"),
   /** The endpoints belong to different clusters. */
   "different-clusters": risk(["UNKNOWN"], "split-brain"),
-  /** etcdctl cannot connect to an endpoint. A notice if all members responded at other endpoints. */
+  /** etcdctl cannot connect to an endpoint. A notice if all members responded elsewhere. */
   "endpoint-connection": risk(["NOTICE", "WARNING", "UNKNOWN"], "member-down"),
   /** The TLS handshake with an endpoint fails. */
   "endpoint-tls": risk(["NOTICE", "WARNING", "UNKNOWN"], "certificates"),

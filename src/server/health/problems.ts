@@ -93,6 +93,7 @@ const CAUSE_CHECKS: readonly CauseCheck[] = [
   configDriftProblems,
   peerPortProblems,
   evictedDataProblems,
+  retentionProblems,
   throttleProblems,
   voterCountProblems,
   lostBackupProblems,
@@ -517,6 +518,13 @@ function noSpaceProblems({ members, alarms, space }: Cluster): KnownProblem[] {
       : 'After that, clear the alarm with "etcdctl reclaim".',
   );
   return [problem];
+}
+
+function retentionProblems({ reporting }: Cluster): KnownProblem[] {
+  if (!reporting.some(({ report }) => report.retentionCutShort)) return [];
+  const summary = "less history is kept than --auto-compaction-retention asks for";
+  const details = ["It did not fit. Shorten the retention, or raise the quota or memory limit."];
+  return [newProblem("retention-cut-short", { summary, details })];
 }
 
 interface ResourceAdvice {
