@@ -115,6 +115,7 @@ export class SimLink {
       this.reportUnreachable();
       return;
     }
+    if (fabric.isTooLarge(this.network.machine, target, bytes.length)) return;
     const { lossOneIn, duplicateOneIn } = fabric.faults;
     if (lossOneIn !== Infinity && fabric.random.oneIn(lossOneIn)) {
       if (fabric.random.oneIn(2)) this.reportUnreachable();

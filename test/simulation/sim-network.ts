@@ -80,6 +80,8 @@ interface Degradation {
   readonly extraMs?: number;
   /** The fraction of packets that are lost. As with TCP, that delays messages but loses none. */
   readonly lossRatio?: number;
+  /** Larger messages and bodies, and all snapshots, are lost, as in a path MTU black hole. */
+  readonly maxBytes?: number;
 }
 
 /** The network that connects all machines. Each process attaches to it through a `SimNetwork`. */
@@ -204,6 +206,10 @@ export class SimNetworkFabric {
     return this.#cuts.size === 0 || !this.#cuts.has(`${from}>${to}`);
   }
 
+  isTooLarge(from: bigint, to: bigint, sizeBytes = 0): boolean {
+    return sizeBytes > (this.#degradationOf(from, to)?.maxBytes ?? Infinity);
+  }
+
   delayMs(from: bigint, to: bigint): number {
     const [low, high] = this.faults.delayMs;
     return this.random.between(low, high) + (this.#degradationOf(from, to)?.extraMs ?? 0);
@@ -303,7 +309,7 @@ export class SimNetwork implements Network, RequestNetwork {
 
   sendSnapshot(message: Message, database: SnapshotSource, done: (isOk: boolean) => void): void {
     const link = this.#links.get(message.to);
-    if (link === undefined) {
+    if (link === undefined || this.fabric.isTooLarge(this.machine, link.target ?? 0n, Infinity)) {
       database.close();
       this.later(() => done(false));
       return;
@@ -349,9 +355,12 @@ export class SimNetwork implements Network, RequestNetwork {
     }
     fabric.schedule.after(fabric.transitMs(machine, target), () => {
       if (!fabric.canReach(machine, target)) return;
+      if (fabric.isTooLarge(machine, target, request.body?.length)) return;
       const network = fabric.networkOf(target);
       const respond = (response: PeerResponse | PeerError): void =>
         fabric.schedule.after(fabric.transitMs(target, machine), () => {
+          const sizeBytes = response instanceof PeerError ? 0 : response.body.length;
+          if (fabric.isTooLarge(target, machine, sizeBytes)) return;
           if (fabric.canReach(target, machine)) this.clock.whenAwake(() => finish(response));
         });
       if (network === undefined || network.#handleRequest === undefined)

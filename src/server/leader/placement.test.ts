@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { SimCall } from "../../../test/simulation/cluster/sim-call.ts";
 import { flipBitIn } from "../../../test/simulation/corruption.ts";
 import { restartAsEtcd } from "../../../test/simulation/roles.ts";
 import { TestCluster } from "../../../test/simulation/test-cluster.ts";
@@ -9,6 +10,8 @@ import { scaled, variants } from "../../../test/support/scale.ts";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import { PeerError } from "../../io/peer-error.ts";
 import { MessageType } from "../../wire/generated/messages/raft.ts";
+import { encodePutRequest } from "../../wire/generated/messages/rpc-kv.ts";
+import { Paths } from "../../wire/generated/services.ts";
 import type { MemberOptions } from "../options.ts";
 
 const PREFERRED = { leaderPriority: 1 };
@@ -57,6 +60,29 @@ class Sites {
 
   cutLink(one: number, other: number): void {
     this.cluster.world.network.partition([BigInt(one)], [BigInt(other)]);
+  }
+
+  dropLargePackets(from: number, to: number): void {
+    this.cluster.world.network.degrade(BigInt(from), BigInt(to), { maxBytes: 1400 });
+  }
+
+  /** Puts a large value every second. Returns the longest time without a success, in seconds. */
+  longestOutage(at: number, seconds: number): number {
+    const request = encodePutRequest({ key: Buffer.from("key"), value: new Uint8Array(3000) });
+    let [last, longest] = [0, 0];
+    for (let second = 0; second < seconds; second++) {
+      // The transport, which the simulator bypasses, counts the outcomes.
+      const counter = this.cluster.member(at).metrics.requests.counterFor(Paths.KV.Put)!;
+      const { now } = counter;
+      const call = new SimCall((response) => {
+        counter.recordResponse(response instanceof Uint8Array ? null : response, now);
+        if (response instanceof Uint8Array) last = second;
+      });
+      this.cluster.api(at).call(Paths.KV.Put, request, call);
+      this.wait(1);
+      longest = Math.max(longest, second - last);
+    }
+    return longest;
   }
 
   heal(): void {
@@ -296,6 +322,54 @@ test("a failed transfer is repeated with exponential backoff", () => {
   sites.wait(70);
   assert.deepEqual([sites.leader, sites.transfers.length], [1, 4]);
   assert.match(sites.transfers[0]!, /^Failed to transfer leadership to m3/);
+});
+
+test("a transfer to a voter that cannot send large packets is undone, with backoff", () => {
+  const sites = new Sites({}, PREFERRED, {});
+  for (const to of [1, 3]) sites.dropLargePackets(2, to);
+  const seconds = sites.longestOutage(1, 120);
+  assert.ok(seconds <= 8, `${seconds} s`);
+  assert.equal(sites.transfers.length, 2);
+});
+
+test("a transfer that stops only one voter's writes is undone", () => {
+  for (const [from, to] of [
+    [2, 3],
+    [3, 2],
+  ] as const) {
+    const sites = new Sites({}, PREFERRED, {});
+    sites.dropLargePackets(from, to);
+    const seconds = sites.longestOutage(3, 55);
+    assert.ok(seconds <= 18, `${seconds} s`);
+    assert.match(sites.transfers[1]!, /to m1, because writes stalled after m2 had taken over$/);
+  }
+});
+
+test("a voter's restart, pause or hung disk does not undo a transfer", () => {
+  const sites = new Sites({}, PREFERRED, {});
+  const { cluster } = sites;
+  assert.ok(cluster.until(() => sites.leader === 2));
+  cluster.kill(3);
+  cluster.writeFor(8000, cluster.member(2));
+  cluster.start(3);
+  sites.wait(3);
+  cluster.world.machine(3n).pause(8000);
+  cluster.writeFor(12_000, cluster.member(2));
+  cluster.diskOf(3).hang();
+  cluster.writeFor(15_000, cluster.member(2));
+  assert.equal(sites.transfers.length, 1);
+});
+
+test("any leader that cannot replicate steps down, if the others can elect another", () => {
+  const sites = new Sites({}, {}, LONG_TIMEOUT);
+  const { cluster } = sites;
+  const { term } = cluster.member(1).status;
+  for (const to of [2, 3]) sites.dropLargePackets(1, to);
+  cluster.kill(2);
+  sites.longestOutage(1, 15);
+  assert.deepEqual([sites.leader, cluster.member(1).status.term], [1, term]);
+  cluster.start(2);
+  assert.ok(sites.longestOutage(3, 25) < 20);
 });
 
 test("--auto-leader-transfer=false turns transfers off", () => {

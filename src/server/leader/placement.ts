@@ -6,11 +6,19 @@
 // does it poll its peers, and it decides on those fresh reports alone. A healthy cluster with equal
 // priorities therefore sends no extra request.
 //
+// No ranking foresees every fault. Behind a path MTU black hole, for example, heartbeats and probes
+// arrive, but entries do not. So the leader also checks the outcome:
+//
+// - If it replicates nothing, it steps down. A transfer would fail, because no voter has its log.
+// - If it was chosen for its settings, it is on probation, and hands over if any voter's writes
+//   stall.
+//
 // A leader whose WAL is stalled sends no heartbeats, so Raft replaces it without help. Here, a
 // stalled disk means that the database has stopped, although the WAL works.
 
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import { attemptRpc, type Task } from "../../io/task.ts";
+import { quorumOf } from "../../raft/quorum.ts";
 import { idText } from "../../state/members.ts";
 import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
 import { displayName, isLongElectionTimeout, numericSetting } from "../../wire/health-report.ts";
@@ -25,13 +33,16 @@ import {
 import type { MemberCore } from "../core.ts";
 import type { DiskHealthSubsystem } from "../disk/subsystem.ts";
 import { SILENCE_LIMIT_MS } from "../health/link-history.ts";
+import { isLongWait } from "../health/wait-monitor.ts";
+import { requestTimeoutMs } from "../options.ts";
 import type { EventLog } from "../usage/event-log.ts";
 import { COMPARED_SECONDS, isSteadilySlow, worstLatencyMs } from "./disk-comparison.ts";
-import { type DataState, rankVoters, type Voter } from "./ranking.ts";
+import { type DataState, type RankedVoter, rankVoters, type Voter } from "./ranking.ts";
 import {
-  backoffMs,
   chooseTransfer,
+  REASONS,
   type Reason,
+  type Setback,
   type Situation,
   type Transfer,
 } from "./transfer-rules.ts";
@@ -43,23 +54,27 @@ const OPERATOR_HOLD_MS: number = 60 * 60_000;
 const DISK_HOLD_DOWN_MS: number = 60 * 60_000;
 /** The limit of every exponential backoff. */
 const MAX_BACKOFF_MS: number = 32 * 60_000;
-/** Losses of leadership are remembered for several times the longest backoff, up to this count. */
-const LOSS_MEMORY_MS: number = 6 * 60 * 60_000;
-const MAX_LOSSES = 64;
-
-/** The time before a failed transfer is first repeated, because each attempt pauses writes. */
-const RETRY_DELAYS_MS: Readonly<Record<Reason, number>> = {
-  "stalled-disk": 3000,
-  reachability: 5000,
-  "slow-disk": 60_000,
-  priority: 60_000,
-  "election-timeout": 60_000,
-};
+/** Setbacks are remembered for several times the longest backoff, up to this count. */
+const SETBACK_MEMORY_MS: number = 6 * 60 * 60_000;
+const MAX_SETBACKS = 64;
+/** For this long after a transfer, a stall is blamed on the new leader. */
+const PROBATION_MS: number = 5 * 60_000;
+/** For how many election timeouts a leader on probation may replicate nothing. */
+const PROBATION_STALL_TIMEOUTS = 3;
 
 interface LeaderPlacementDeps
   extends Pick<
     MemberCore,
-    "clock" | "tasks" | "log" | "metrics" | "memberId" | "members" | "network" | "options" | "raft"
+    | "clock"
+    | "tasks"
+    | "log"
+    | "metrics"
+    | "memberId"
+    | "members"
+    | "network"
+    | "options"
+    | "raft"
+    | "wake"
   > {
   readonly diskHealth: Pick<DiskHealthSubsystem, "report">;
   readonly peerStatus: Pick<PeerStatus, "checkCopies" | "lastCopies" | "lastContact" | "runsEtcd">;
@@ -77,18 +92,18 @@ export class LeaderPlacement {
   #lastFollowedMs: number;
   #chosenByOperatorAtMs = Number.NEGATIVE_INFINITY;
   #gaveUpAtMs = Number.NEGATIVE_INFINITY;
-  /** The transfers that have failed since the leader last changed. */
-  #failures = { count: 0, lastAtMs: Number.NEGATIVE_INFINITY };
   /** Every member keeps these, because any of them may be the next to decide. Oldest first. */
-  #losses: { readonly memberId: bigint; readonly atMs: number; readonly wasTransfer: boolean }[] =
-    [];
+  #setbacks: (Omit<Setback, "agoMs"> & { readonly atMs: number })[] = [];
+  /** Set if a less preferred voter has transferred leadership to this member. */
+  #probation: { readonly sinceMs: number; readonly unstalledIds: Set<bigint> } | undefined;
+  /** The last result of `#blockedPosition`, and how many further checks have had the same. */
+  #blocked: { readonly position: number | undefined; checks: number } | undefined;
 
   constructor(deps: LeaderPlacementDeps) {
     this.#deps = deps;
     this.#lastFollowedMs = deps.clock.monotonicMs();
     // Export the zeros, so that Prometheus sees the first transfer as an increase.
-    for (const reason of Object.keys(RETRY_DELAYS_MS))
-      deps.metrics.leadershipTransfers.with(reason);
+    for (const reason of REASONS) deps.metrics.leadershipTransfers.with(reason);
   }
 
   report(): Pick<MemberReport, "leaderPriority" | "gaveUpLeadership"> {
@@ -107,17 +122,23 @@ export class LeaderPlacement {
     const { clock, raft, memberId, peerStatus } = this.#deps;
     const previousId = this.#leaderId;
     this.#leaderId = leaderId;
-    this.#failures = { count: 0, lastAtMs: Number.NEGATIVE_INFINITY };
+    this.#probation = undefined;
     if (previousId === 0n || previousId === leaderId) return;
     const wasTransfer = raft.transferTerm === raft.term;
-    const loss = { memberId: previousId, atMs: clock.monotonicMs(), wasTransfer };
-    this.#losses = [...this.#losses.slice(1 - MAX_LOSSES), loss];
+    this.#recordSetback(previousId, wasTransfer ? "handed-over" : "deposed");
     if (leaderId !== memberId || !wasTransfer) {
       this.#chosenByOperatorAtMs = Number.NEGATIVE_INFINITY;
     } else if (peerStatus.runsEtcd(previousId)) {
       // etcd does not say why it transfers leadership, so assume that an operator has asked for it.
       this.holdLeadership();
+    } else if (this.#preferenceFor(previousId) < 0) {
+      this.#probation = { sinceMs: clock.monotonicMs(), unstalledIds: new Set() };
     }
+  }
+
+  #recordSetback(memberId: bigint, kind: Setback["kind"]): void {
+    const setback = { memberId, kind, atMs: this.#deps.clock.monotonicMs() };
+    this.#setbacks = [...this.#setbacks, setback].slice(-MAX_SETBACKS);
   }
 
   // --- Successors
@@ -182,30 +203,37 @@ export class LeaderPlacement {
     const { clock, tasks, raft, options } = this.#deps;
     const nowMs = clock.monotonicMs();
     if (!raft.isLeader) this.#lastFollowedMs = nowMs;
+    if (!raft.isLeader) this.#blocked = undefined;
     if (!raft.isLeader || !options.autoLeaderTransfer) return;
-    if (this.#isChecking || nowMs < this.#nextCheckMs) return;
+    if (nowMs < this.#nextCheckMs) return;
     this.#nextCheckMs = nowMs + CHECK_INTERVAL_MS;
-    if (this.#mayHaveBetterVoter()) tasks.spawn("leader placement", this.#check());
+    if (this.#hasStoppedReplicating()) this.#stepDown();
+    else if (!this.#isChecking && this.#mayHaveBetterVoter()) {
+      tasks.spawn("leader placement", this.#check());
+    }
   }
 
   #mayHaveBetterVoter(): boolean {
     const { raft, memberId, diskHealth } = this.#deps;
     const peerIds = raft.status().confState.voters.filter((id) => id !== memberId);
     if (peerIds.length === 0) return false;
+    if (this.#isOnProbation) return true;
     const { diskStalled, walSyncMs } = diskHealth.report();
     if (diskStalled || this.#isSteadilySlow(walSyncMs)) return true;
     if (peerIds.some((id) => this.#silentMs(id) >= SILENCE_LIMIT_MS)) return true;
-    return !this.#isChosenByOperator && peerIds.some((id) => this.#isPreferred(id));
+    return !this.#isChosenByOperator && peerIds.some((id) => this.#preferenceFor(id) > 0);
   }
 
-  /** Reports whether a peer's settings, as last reported, rank it above this member. */
-  #isPreferred(id: bigint): boolean {
+  /** Positive if a peer's last reported settings rank it above this member, negative if below. */
+  #preferenceFor(id: bigint): number {
     const { options, peerStatus } = this.#deps;
     const report = peerStatus.lastContact(id)?.report;
     const priority = report?.leaderPriority ?? 0;
-    if (priority !== options.leaderPriority) return priority > options.leaderPriority;
+    if (priority !== options.leaderPriority) return priority - options.leaderPriority;
     const electionMs = numericSetting(report, "election-timeout");
-    return electionMs !== undefined && isLongElectionTimeout(options.electionMs, electionMs);
+    if (electionMs === undefined) return 0;
+    if (isLongElectionTimeout(options.electionMs, electionMs)) return 1;
+    return isLongElectionTimeout(electionMs, options.electionMs) ? -1 : 0;
   }
 
   *#check(): Task {
@@ -218,7 +246,7 @@ export class LeaderPlacement {
       if (raft.term !== term || !raft.isLeader || !raft.acceptsProposals) return;
       const situation = this.#situation(copyOf, commit);
       const transfer = situation && chooseTransfer(situation);
-      if (transfer !== undefined && this.#mayRetry(transfer.reason)) yield* this.#execute(transfer);
+      if (transfer !== undefined) yield* this.#execute(transfer);
     } finally {
       this.#isChecking = false;
     }
@@ -259,22 +287,15 @@ export class LeaderPlacement {
       leader,
       ranked,
       readyMs,
-      losses: this.#losses
-        .map(({ atMs, ...loss }) => ({ ...loss, agoMs: this.#elapsedMs(atMs) }))
-        .filter(({ agoMs }) => agoMs < LOSS_MEMORY_MS),
+      setbacks: this.#setbacks
+        .map(({ atMs, ...setback }) => ({ ...setback, agoMs: this.#elapsedMs(atMs) }))
+        .filter(({ agoMs }) => agoMs < SETBACK_MEMORY_MS),
+      hasFailedProbation: this.#isOnProbation && this.#findNewStall(ranked),
       isSteadilySlow: this.#isSteadilySlow(leader.report?.walSyncMs ?? []),
       isHeld: this.#isChosenByOperator || isSendingSnapshot,
       electionMs: options.electionMs,
       maxWaitMs: this.#limit(MAX_BACKOFF_MS),
     };
-  }
-
-  #mayRetry(reason: Reason): boolean {
-    const { count, lastAtMs } = this.#failures;
-    // A stalled leader has no writes to lose, so it does not back off.
-    const repetitions = reason === "stalled-disk" ? 1 : count;
-    const delayMs = backoffMs(RETRY_DELAYS_MS[reason], repetitions, this.#limit(MAX_BACKOFF_MS));
-    return this.#elapsedMs(lastAtMs) >= delayMs;
   }
 
   *#execute({ to, reason }: Transfer): Task {
@@ -293,12 +314,91 @@ export class LeaderPlacement {
       log.warn("leadership transfer failed", fields);
       const text = `Failed to transfer leadership to ${name}, although ${cause}`;
       events.record("election", text, { failed: true });
-      this.#failures = { count: this.#failures.count + 1, lastAtMs: clock.monotonicMs() };
+      this.#recordSetback(to, "failed-transfer");
       return;
     }
     events.record("election", `Transferred leadership to ${name}, because ${cause}`);
     metrics.leadershipTransfers.with(reason).add();
     if (reason === "stalled-disk" || reason === "slow-disk") this.#gaveUpAtMs = clock.monotonicMs();
+  }
+
+  // --- Checking the outcome
+
+  get #isOnProbation(): boolean {
+    if (this.#probation === undefined || this.#isChosenByOperator) return false;
+    return this.#elapsedMs(this.#probation.sinceMs) < PROBATION_MS;
+  }
+
+  /** Reports whether a voter's writes have stalled under this leader, without a cause of its own. */
+  #findNewStall(voters: readonly RankedVoter[]): boolean {
+    const { unstalledIds } = this.#probation!;
+    let hasFound = false;
+    for (const { id, report, data, isDiskSlow, isDiskStalled } of voters) {
+      const waits = report?.waits;
+      if (waits === undefined || data === "unusable" || isDiskSlow || isDiskStalled) {
+        unstalledIds.delete(id);
+        continue;
+      }
+      const longestMs = Math.max(waits.commitMs, waits.applyMs, waits.writeMs);
+      // A voter that is catching up after a restart or a pause reports that its reads are waiting.
+      if (Math.max(longestMs, waits.readMs) < CHECK_INTERVAL_MS) unstalledIds.add(id);
+      else if (isLongWait(longestMs) && unstalledIds.has(id)) hasFound = true;
+    }
+    return hasFound;
+  }
+
+  /**
+   * Counts checks instead of time, so that this member's pauses are excluded. Outside probation, it
+   * waits until the blocked writes have timed out, because a slow link may still deliver them.
+   */
+  #hasStoppedReplicating(): boolean {
+    const { options } = this.#deps;
+    const position = this.#blockedPosition();
+    if (position === undefined || position !== this.#blocked?.position) {
+      this.#blocked = { position, checks: 0 };
+      return false;
+    }
+    const limitMs = this.#isOnProbation
+      ? PROBATION_STALL_TIMEOUTS * Math.max(options.electionMs, CHECK_INTERVAL_MS)
+      : requestTimeoutMs(options);
+    return ++this.#blocked.checks * CHECK_INTERVAL_MS >= limitMs;
+  }
+
+  /**
+   * Returns a number that grows with any progress toward the next commit. Undefined unless an entry
+   * is waiting only for followers, and they could elect a leader without this member.
+   */
+  #blockedPosition(): number | undefined {
+    const { raft, memberId, options, peerStatus } = this.#deps;
+    if (raft.stableIndex <= raft.commit || raft.isWriteOverdue) return undefined;
+    const { confState, progress } = raft.status();
+    // A follower whose WAL is stalled is silent.
+    const responsive = confState.voters.filter(
+      (id) =>
+        id !== memberId && this.#silentMs(id) < options.electionMs && !raft.awaitsSnapshot(id),
+    );
+    if (responsive.length < quorumOf(confState.voters.length)) return undefined;
+    if (!responsive.map(peerStatus.lastCopies()).includes("usable")) return undefined;
+    // The followers that are ahead of the quorum do not bring the commit any closer.
+    return responsive
+      .map((id) => progress.get(id)!.match)
+      .sort((a, b) => b - a)
+      .slice(quorumOf(confState.voters.length) - 2)
+      .reduce((sum, match) => sum + match, raft.commit);
+  }
+
+  #stepDown(): void {
+    const { log, events, raft, options, peerStatus, wake } = this.#deps;
+    log.warn("stepping down, because followers respond to heartbeats but accept no entries");
+    const text = "Stepped down as leader, because its entries did not reach the followers";
+    events.record("election", text, { failed: true });
+    const longestElectionMs = raft.status().confState.voters.reduce((longestMs, id) => {
+      const electionMs = numericSetting(peerStatus.lastContact(id)?.report, "election-timeout");
+      return Math.max(longestMs, electionMs ?? 0);
+    }, options.electionMs);
+    // Every voter campaigns within twice its election timeout.
+    raft.stepDown(Math.ceil((2 * longestElectionMs) / options.tickMs));
+    wake();
   }
 
   get #isChosenByOperator(): boolean {
@@ -338,5 +438,7 @@ function reasonText(reason: Reason, leaderName: string): string {
       return "it has a higher leader priority";
     case "election-timeout":
       return "it has a shorter election timeout";
+    case "stalled-writes":
+      return `writes stalled after ${leaderName} had taken over`;
   }
 }

@@ -8,38 +8,43 @@
 //   slow-disk          a quorum has much faster disks (disk-comparison.ts)
 //   priority and       the voter's links have worked for 30 s, and no operator has chosen this
 //   election-timeout   leader
+//   stalled-writes     none, because it undoes a transfer that only the settings had asked for
 //
-// Except for a stalled disk, a voter waits twice as long each time that it loses leadership, so
-// that leadership stops returning to a flapping host or link. A voter that has given up leadership
-// because of its disk gets it back only to end an outage. If leading is what makes a disk slow,
-// leadership therefore visits each member once and then stays.
+// Each voter has one backoff. Except for a stalled disk, it waits twice as long each time that it
+// loses leadership or fails to take over, so that leadership stops returning to a flapping host or
+// link. A voter that has given up leadership because of its disk gets it back only to end an
+// outage. If leading is what makes a disk slow, leadership therefore visits each member once and
+// then stays.
 
 import { quorumOf } from "../../raft/quorum.ts";
 import { numericSetting } from "../../wire/health-report.ts";
 import { SILENCE_LIMIT_MS } from "../health/link-history.ts";
 import { isMuchFaster } from "./disk-comparison.ts";
-import {
-  advantageOf,
-  type Criterion,
-  isSilent,
-  linkOf,
-  type RankedVoter,
-  workingMs,
-} from "./ranking.ts";
+import { advantageOf, isSilent, linkOf, type RankedVoter, workingMs } from "./ranking.ts";
 
 /** A leader with unusable data is quarantined and resigns, so data is never the reason. */
-export type Reason = Exclude<Criterion, "data">;
+export const REASONS = [
+  "stalled-disk",
+  "reachability",
+  "slow-disk",
+  "priority",
+  "election-timeout",
+  "stalled-writes",
+] as const;
+export type Reason = (typeof REASONS)[number];
 
 /** Outlasts the startup of a host's other services, and most crash loops. */
 const STABLE_MS = 30_000;
 /** How long a voter that has lost leadership is first passed over as the cure for a fault. */
 const FAULT_BACKOFF_MS = 5000;
+/** A stalled leader has no writes to lose, so it repeats a failed transfer at a fixed interval. */
+const STALLED_RETRY_MS = 3000;
 
-/** A loss of leadership, as this member has observed it. */
-interface LeadershipLoss {
+/** An observation of this member that counts toward a voter's backoff. */
+export interface Setback {
   readonly memberId: bigint;
   readonly agoMs: number;
-  readonly wasTransfer: boolean;
+  readonly kind: "deposed" | "handed-over" | "failed-transfer";
 }
 
 /** What the leader knows, apart from the ranking. */
@@ -50,7 +55,9 @@ export interface Situation {
   /** The followers that could take over immediately, and for how long each has been connected. */
   readonly readyMs: ReadonlyMap<bigint, number>;
   /** Oldest first. */
-  readonly losses: readonly LeadershipLoss[];
+  readonly setbacks: readonly Setback[];
+  /** True if this leader was chosen for its settings, and a voter's writes have stalled since. */
+  readonly hasFailedProbation: boolean;
   /** True if the leader's disk has been slow throughout a period in which it has led. */
   readonly isSteadilySlow: boolean;
   /** True if only a fault justifies a transfer now. */
@@ -78,7 +85,7 @@ export function chooseTransfer(situation: Situation): Transfer | undefined {
 }
 
 /** Returns `baseMs`, doubled for each repetition after the first. */
-export function backoffMs(baseMs: number, count: number, maxMs: number): number {
+function backoffMs(baseMs: number, count: number, maxMs: number): number {
   return Math.min(maxMs, baseMs * 2 ** Math.max(0, count - 1));
 }
 
@@ -87,7 +94,11 @@ function reasonToPrefer(voter: RankedVoter, situation: Situation): Reason | unde
   // The leader's slow disk counts against it only if the transfer would help, or as a tie.
   const isDiskSlow = voter.isDiskSlow ? leader.isDiskSlow : curesSlowDisk(voter, situation);
   const criterion = advantageOf(voter, { ...leader, isDiskSlow });
-  return criterion === "data" ? undefined : criterion;
+  if (criterion !== undefined) return criterion === "data" ? undefined : criterion;
+  if (!situation.hasFailedProbation) return undefined;
+  const { priority, hasLongElectionTimeout } = leader;
+  const isWorse = advantageOf(leader, { ...voter, priority, hasLongElectionTimeout }) !== undefined;
+  return isWorse ? undefined : "stalled-writes";
 }
 
 function curesSlowDisk(voter: RankedVoter, situation: Situation): boolean {
@@ -105,31 +116,34 @@ function curesSlowDisk(voter: RankedVoter, situation: Situation): boolean {
 }
 
 function isJustified(reason: Reason, voter: RankedVoter, situation: Situation): boolean {
-  if (reason === "stalled-disk") return true;
+  const setbacks = situation.setbacks.filter(({ memberId }) => memberId === voter.id);
+  const failures = setbacks.filter(({ kind }) => kind === "failed-transfer");
+  if (reason === "stalled-disk") return haveNoneWithin(failures, STALLED_RETRY_MS);
   const { report } = voter;
   const { leader, electionMs, maxWaitMs, isHeld } = situation;
   // The followers would time out between two of its heartbeats.
   if (2 * (numericSetting(report, "heartbeat-interval") ?? 0) > electionMs) return false;
-  const losses = situation.losses.filter(({ memberId }) => memberId === voter.id);
-  const hasBackedOff = (counted: readonly LeadershipLoss[]): boolean =>
+  const hasBackedOff = (counted: readonly Setback[]): boolean =>
     haveNoneWithin(counted, backoffMs(FAULT_BACKOFF_MS, counted.length, maxWaitMs));
+  const involuntary = setbacks.filter(({ kind }) => kind !== "handed-over");
+  if (reason === "stalled-writes") return hasBackedOff(involuntary);
   if (reason === "reachability") {
     // An arbiter that has handed leadership back must be available again without delay. That
     // cannot cause flapping, because the way back has its own backoff.
     const { unreachedCount } = leader;
     const isStandIn = advantageOf(leader, { ...voter, unreachedCount }) !== undefined;
-    const counted = losses.filter(({ wasTransfer }) => !wasTransfer || !isStandIn);
+    const counted = isStandIn ? involuntary : setbacks;
     const isStable = hasStableLinks(voter, situation, SILENCE_LIMIT_MS);
     return report !== undefined && isStable && hasBackedOff(counted);
   }
   if (report?.gaveUpLeadership) return false;
-  if (reason === "slow-disk") return hasBackedOff(losses);
-  const waitMs = backoffMs(STABLE_MS, losses.length, maxWaitMs);
-  return !isHeld && hasStableLinks(voter, situation, waitMs) && haveNoneWithin(losses, waitMs);
+  if (reason === "slow-disk") return hasBackedOff(setbacks);
+  const waitMs = backoffMs(STABLE_MS, setbacks.length, maxWaitMs);
+  return !isHeld && hasStableLinks(voter, situation, waitMs) && haveNoneWithin(setbacks, waitMs);
 }
 
-function haveNoneWithin(losses: readonly LeadershipLoss[], periodMs: number): boolean {
-  return losses.every(({ agoMs }) => agoMs >= periodMs);
+function haveNoneWithin(setbacks: readonly Setback[], periodMs: number): boolean {
+  return setbacks.every(({ agoMs }) => agoMs >= periodMs);
 }
 
 /** Reports whether the voter's links have worked for `periodMs`, apart from those that are down. */

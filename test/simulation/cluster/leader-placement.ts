@@ -5,9 +5,15 @@
 //   once the faults stop     leadership settles on a running voter with the highest priority,
 //                            after a bounded number of transfers
 //   in a partial partition   it moves to a voter that reaches all others
+//   in an MTU black hole     it leaves a leader that cannot send large entries
 
 import { quorumOf } from "../../../src/raft/quorum.ts";
 import type { Reason } from "../../../src/server/leader/transfer-rules.ts";
+import {
+  AlarmAction,
+  encodeAlarmRequest,
+} from "../../../src/wire/generated/messages/rpc-maintenance.ts";
+import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import type { SimCluster } from "./cluster.ts";
 import type { SimNode } from "./sim-node.ts";
 import type { FaultKind } from "./swarm.ts";
@@ -22,7 +28,14 @@ const REROUTE_LIMIT_MS = 15_000;
 
 const DISK_FAULTS: readonly FaultKind[] = ["slowDisk", "slowDisks", "hungDisk", "laggard"];
 /** The faults that can make some, but not all, of a member's links silent. */
-const LINK_FAULTS: readonly FaultKind[] = ["isolate", "halves", "bridge", "oneWay", "lossyLink"];
+const LINK_FAULTS: readonly FaultKind[] = [
+  "isolate",
+  "halves",
+  "bridge",
+  "oneWay",
+  "lossyLink",
+  "smallPackets",
+];
 
 export class PlacementOracle {
   readonly #cluster: SimCluster;
@@ -49,13 +62,46 @@ export class PlacementOracle {
     const { leaderPriorities, endsWithPartialPartition } = this.#cluster.plan;
     if (leaderPriorities.length === 0 && !endsWithPartialPartition) return;
     this.#expectSettled();
-    if (endsWithPartialPartition && this.#partitionPartially()) this.#expectSettled();
+    if (!endsWithPartialPartition || !this.#partitionPartially()) return;
+    this.#expectSettled();
+    this.#dropLargePackets();
+    this.#expectSettled();
+  }
+
+  #dropLargePackets(): void {
+    const cluster = this.#cluster;
+    const { world, nodes } = cluster;
+    const leader = cluster.leader!;
+    const { status, admission } = leader.member!;
+    const { term } = status;
+    for (const { machine } of nodes) {
+      world.network.degrade(leader.machine.id, machine.id, { maxBytes: 1400 });
+    }
+    // Listing the alarms changes nothing, and is admitted even while one is active.
+    const request = encodeAlarmRequest({ action: AlarmAction.GET });
+    for (let count = 0; count < 100; count++) {
+      admission.writeInternal(RequestField.Alarm, request, { settle() {}, fail() {} });
+    }
+    const hasGivenWay = (): boolean =>
+      status.term > term ||
+      status.raftStatus().progress.get(leader.memberId!)?.match === status.commitIndex;
+    cluster.runFor(1000);
+    require(this.#runUntil(
+      hasGivenWay,
+      2 * REROUTE_LIMIT_MS,
+    ), "a leader commits or gives way", () => {
+      return `m${leader.number} still leads`;
+    });
+    world.network.heal();
   }
 
   #canCause(reason: Reason): boolean {
     const { faults, leaderPriorities, checksDiagnosis } = this.#cluster.plan;
     if (reason === "election-timeout") return false;
     if (reason === "priority") return leaderPriorities.length > 0;
+    if (reason === "stalled-writes") {
+      return leaderPriorities.length > 0 && (faults.size > 0 || this.#hasCutLink);
+    }
     // Such a run injects its own faults.
     if (checksDiagnosis) return true;
     if (reason !== "reachability") return DISK_FAULTS.some((kind) => faults.has(kind));

@@ -390,6 +390,11 @@ export class Nemesis {
           else network.cut(id, self);
         }
         break;
+      case "smallPackets":
+        for (const id of random.oneIn(2) ? others : subset) {
+          network.degrade(self, id, { maxBytes: random.pick([150, 1400]) });
+        }
+        break;
       case "lossyLink":
         for (const id of subset) {
           network.degrade(self, id, { lossRatio: random.between(0.05, 0.5) });

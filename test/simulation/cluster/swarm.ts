@@ -59,6 +59,7 @@ export const FAULTS = [
   "hungDisk",
   "lossyLink",
   "starvation",
+  "smallPackets",
 ] as const;
 export type FaultKind = (typeof FAULTS)[number];
 
