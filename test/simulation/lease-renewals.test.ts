@@ -8,6 +8,7 @@ import {
   decodeLeaseKeepAliveResponse,
   encodeLeaseKeepAliveRequest,
   encodeLeaseRevokeRequest,
+  encodeLeaseTimeToLiveRequest,
 } from "../../src/wire/generated/messages/rpc-lease.ts";
 import { Paths } from "../../src/wire/generated/services.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
@@ -102,6 +103,39 @@ test("a leader renews nothing once it has not heard from a quorum for an electio
   cluster.world.runFor(1300);
   assert.ok(leader.leaseClock.isPrimary);
   assert.deepEqual(renew(cluster, leader, 1n), []);
+});
+
+test("a leader without a quorum serves no forwarded renewal, batch or TTL request", () => {
+  const cluster = clusterWithLeases(5);
+  cluster.elect(1);
+  cluster.world.runFor(500);
+  for (const at of [1, 2]) cluster.diskOf(at).hang();
+  cluster.put(cluster.member(1), "key", "value");
+  cluster.world.runFor(50);
+  cluster.world.network.partition([1n, 2n], [3n, 4n, 5n]);
+  cluster.world.runFor(1300);
+  const follower = cluster.member(2);
+  assert.ok(cluster.member(1).leaseClock.isPrimary && follower.status.hasLeader);
+  const ttls = renew(cluster, follower, 1n);
+  const caller = { renewed: (ttl: number) => ttls.push(ttl), fail() {}, handleLocally() {} };
+  for (const id of [1n, 2n]) follower.leaseForwarding.renew(id, "client", caller);
+  const request = encodeLeaseTimeToLiveRequest({ id: 1n });
+  const { response } = cluster.api(2).complete(Paths.Lease.LeaseTimeToLive, request);
+  assert.deepEqual([ttls, response], [[], undefined]);
+});
+
+test("a lease whose renewals wait during a stall of all disks does not expire", () => {
+  const cluster = clusterWithLeases(3);
+  const [follower] = cluster.followers;
+  for (const at of [1, 2, 3]) cluster.diskOf(at).hang();
+  cluster.put(cluster.leader!, "key", "value");
+  for (let round = 0; round < 5; round++) {
+    cluster.world.runFor(3000);
+    renew(cluster, follower!, 1n);
+  }
+  for (const at of [1, 2, 3]) cluster.diskOf(at).resume();
+  cluster.world.runFor(1000);
+  assert.deepEqual(renew(cluster, follower!, 1n), [TTL_SECONDS]);
 });
 
 test("late ticks do not prolong the time for which an isolated leader renews", () => {

@@ -142,6 +142,7 @@ test("a member that Raft has deposed neither revokes nor renews a lease", () => 
   const responses: string[] = [];
   leases.renew(ID, {
     renewed: (seconds) => responses.push(`renewed for ${seconds}`),
+    fail: assert.ifError,
     notPrimary: () => responses.push("not primary"),
   });
   assert.deepEqual(responses, ["not primary"]);
@@ -187,6 +188,7 @@ test("a lease whose timer has not started yet can be renewed; a revoked one gets
   const renewed: number[] = [];
   const renewal = {
     renewed: (ttlSeconds: number) => renewed.push(ttlSeconds),
+    fail: assert.ifError,
     notPrimary: () => assert.fail("unexpected notPrimary"),
   };
   leases.renew(last, renewal);
@@ -211,6 +213,7 @@ test("after a checkpoint, a renewal is acknowledged only once the checkpoint's r
   const renewed: number[] = [];
   const renewal = {
     renewed: (ttlSeconds: number) => renewed.push(ttlSeconds),
+    fail: assert.ifError,
     notPrimary: () => assert.fail("unexpected notPrimary"),
   };
   clock.advance(20_000);
@@ -247,6 +250,7 @@ test("a renewed lease does not expire while its checkpoint reset is waiting to c
     renewed: (ttlSeconds) => {
       renewedSeconds = ttlSeconds;
     },
+    fail: assert.ifError,
     notPrimary: () => assert.fail("unexpected notPrimary"),
   });
   // The disk is slow, so the old expiry passes before the reset is committed.
@@ -265,7 +269,11 @@ test("a renewal also resets a checkpoint that etcd members have applied", () => 
   state.leases.grant(ID, 60);
   clock.advance(31_000);
   const renewed: number[] = [];
-  leases.renew(ID, { renewed: (ttl) => renewed.push(ttl), notPrimary: () => assert.fail() });
+  leases.renew(ID, {
+    renewed: (ttl) => renewed.push(ttl),
+    fail: assert.ifError,
+    notPrimary: () => assert.fail(),
+  });
   // A deposed leader's shared checkpoint is applied before the private reset.
   state.leases.checkpoint(ID, 20, /* isPrivate */ false, /* persist */ true);
   state.leases.checkpoint(ID, 0, /* isPrivate */ true, /* persist */ true);

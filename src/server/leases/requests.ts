@@ -16,6 +16,7 @@ import { ProtoError } from "../../wire/protobuf/reader.ts";
 import { writeUint32 } from "../../wire/protobuf/writer.ts";
 import { textResponse } from "../peer-http.ts";
 import type { AppliedWait } from "../replication/applied-wait.ts";
+import type { ReadBarrier, ReadWaiter } from "../replication/reads.ts";
 import type { LeaseClock } from "./clock.ts";
 import { decodeRenewalBatch, encodeRenewalBatch, RETRY_SENTINEL } from "./renewal-batch.ts";
 
@@ -62,6 +63,7 @@ export function handleLeaseRenewal(
         else respond(protobufResponse(encodeLeaseKeepAliveResponse({ id, ttl })));
       },
       notPrimary: () => respond(textResponse(400, NOT_PRIMARY)),
+      fail: ({ message }) => respond(textResponse(500, message)),
     });
   };
   if (deps.leaseClock.mustAwaitApply(id)) deps.applied.wait(renew);
@@ -97,6 +99,7 @@ export function handleRenewalBatch(
     deps.leaseClock.renew(ids[at]!, {
       renewed: (ttl) => settle(BigInt(ttl)),
       notPrimary: () => settle(RETRY_SENTINEL),
+      fail: () => settle(RETRY_SENTINEL),
     });
   };
   const waiting: number[] = [];
@@ -116,7 +119,7 @@ export function handleTimeToLive(
     readonly clock: Clock;
     readonly state: State;
     readonly leaseClock: LeaseClock;
-    readonly applied: AppliedWait;
+    readonly readyOrWait: ReadBarrier["readyOrWait"];
   },
   body: Body,
   respond: Respond,
@@ -124,10 +127,12 @@ export function handleTimeToLive(
   const request = decodeOrReject(body, decodeLeaseInternalRequest, respond);
   if (request === undefined) return;
   const inner = request.leaseTimeToLiveRequest ?? { id: 0n, keys: false };
-  deps.applied.wait((isApplied) => {
-    if (isApplied) timeToLive(deps, inner, respond);
-    else respond(textResponse(408, APPLY_TIMEOUT_TEXT));
-  });
+  // As for a local request, a deposed leader must not report a lease that has been revoked.
+  const waiter: ReadWaiter = {
+    ready: () => timeToLive(deps, inner, respond),
+    fail: ({ message }) => respond(textResponse(500, message)),
+  };
+  if (deps.readyOrWait(waiter)) waiter.ready();
 }
 
 function timeToLive(

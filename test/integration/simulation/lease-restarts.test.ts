@@ -26,6 +26,7 @@ for (const size of [1, 3]) {
           renewed: (ttl) => {
             if (ttl > 0) renewedMs = requestedMs;
           },
+          fail: () => {},
           notPrimary: () => {},
         });
         cluster.world.runFor(100);

@@ -175,8 +175,7 @@ export class Nemesis {
         for (const target of cluster.upNodes) this.#slowDown(target);
         break;
       case "hungDisk":
-        node.machine.disk.hang();
-        this.eventually(this.#durationMs(random.pick(OUTAGE_MS)), () => node.machine.disk.resume());
+        this.#hangDisk(node);
         break;
       case "slowMember":
         this.#slowDownLoop(node);
@@ -238,6 +237,22 @@ export class Nemesis {
     if (cluster.plan.operations.includes("members") || !cluster.toleratesFailureOf(node)) return;
     node.crash();
     node.staysDown = true;
+  }
+
+  /** With "halves", a site with network storage may lose its disks and its links together. */
+  #hangDisk(node: SimNode): void {
+    const { nodes, plan, world } = this.#cluster;
+    const isSiteLost = plan.faults.has("halves") && this.random.oneIn(2);
+    const site = new Set([node.machine, (isSiteLost ? this.random.pick(nodes) : node).machine]);
+    const inside = [...site].map(({ id }) => id);
+    const outside = nodes.map(({ machine }) => machine.id).filter((id) => !inside.includes(id));
+    for (const { disk } of site) disk.hang();
+    // The delay lets the followers start a write, during which they keep their leader.
+    if (isSiteLost) this.later(100, () => world.network.partition(inside, outside));
+    this.eventually(100 + this.#durationMs(this.random.pick(OUTAGE_MS)), () => {
+      for (const { disk } of site) disk.resume();
+      if (isSiteLost) world.network.heal();
+    });
   }
 
   #crashAll(): void {

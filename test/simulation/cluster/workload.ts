@@ -43,7 +43,7 @@ import { SimCall } from "./sim-call.ts";
 import { type Result, SimClient } from "./sim-client.ts";
 import { SimWatchers } from "./sim-watchers.ts";
 import type { OperationKind } from "./swarm.ts";
-import { require } from "./violation.ts";
+import { require, Violation } from "./violation.ts";
 
 const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
 /** Long enough that a compaction may abort the reader. */
@@ -428,6 +428,10 @@ class LeaseTracker {
       (bytes) => {
         const { ttl } = decodeLeaseKeepAliveResponse(bytes);
         cluster.trace.add(`c${client.number} at m${node.number}: keep alive ${id} -> ${ttl}`);
+        const hadExpired = !this.#mayBeRevoked.has(id) && (this.endedMs(id) ?? Infinity) < sentAtMs;
+        if (ttl > 0 && hadExpired) {
+          cluster.fail(new Violation("an expired lease is not renewed", `lease ${id}`));
+        }
         const before = this.#aliveAtMs.get(id);
         if (ttl > 0 && before !== undefined) this.#aliveAtMs.set(id, Math.max(before, sentAtMs));
         end(bytes);

@@ -86,6 +86,7 @@ export const etcdBugMutants: readonly Mutant[] = [
           renew.call(this, id, {
             renewed: (ttl) => renewal.renewed(hasWaited ? Math.max(ttl, 1) : ttl),
             notPrimary: () => renewal.notPrimary(),
+            fail: (error) => renewal.fail(error),
           });
           hasWaited = true;
         };
