@@ -187,10 +187,10 @@ test("a slow renewal neither delays other clients nor overstates the TTL of late
   assert.deepEqual(blocked.responses, ["1:0", "2:8", "4:0"]);
 });
 
-test("expired leases are revoked at the full rate of 1,000 per second", () => {
+test("a backlog of expired leases is revoked much faster than etcd's 1,000 per second", () => {
   const { cluster, leader } = highLatencyCluster();
   grantLeases(cluster, 2000, 2);
-  cluster.world.runFor(2000 + 2300);
+  cluster.world.runFor(2000 + 600);
   assert.equal(leader.state.leases.count, 0);
 });
 
