@@ -46,16 +46,21 @@ export function clusterMethods(admin: ClusterAdmin): [string, Method][] {
         call.fail(Errors.MemberBadURLs);
         return;
       }
-      admin.add(urls, isLearner, (result, added) => {
-        sendMembers(call, (list) => respond({ ...list, member: toMessage(added) }))(result);
-      });
+      admin.add(
+        urls,
+        isLearner,
+        (result, added) => {
+          sendMembers(call, (list) => respond({ ...list, member: toMessage(added) }))(result);
+        },
+        call,
+      );
     }),
     unaryRpc(Paths.Cluster.MemberRemove, (call, { id }, respond) => {
-      admin.remove(id, sendMembers(call, respond));
+      admin.remove(id, sendMembers(call, respond), call);
     }),
     unaryRpc(Paths.Cluster.MemberUpdate, (call, { id, peerURLs }, respond) => {
       const urls = validatePeerUrls(peerURLs);
-      if (urls !== undefined) admin.update(id, urls, sendMembers(call, respond));
+      if (urls !== undefined) admin.update(id, urls, sendMembers(call, respond), call);
       else if (admin.members.find(id) === undefined) call.fail(Errors.MemberNotFound);
       else call.fail(Errors.MemberBadURLs);
     }),

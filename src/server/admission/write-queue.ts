@@ -210,9 +210,9 @@ export class WriteQueue {
       : waitedMs >= MAX_SPACE_WAIT_MS;
     if (!isDue) return false;
     this.waitedSeconds.add(waitedMs / 1000);
-    const { field, request, waiter, authInfo, arrivedAtMs } = this.#takeFirst(lane);
+    const { field, request, waiter, authInfo, call, arrivedAtMs } = this.#takeFirst(lane);
     if (hasSpace) {
-      proposals.propose(field, request, 0, request.length, waiter, authInfo, arrivedAtMs);
+      proposals.propose(field, request, 0, request.length, waiter, authInfo, call, arrivedAtMs);
     } else {
       metrics.proposalsFailed.add();
       spaceAlarm.raise(waiter);

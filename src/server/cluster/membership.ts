@@ -29,6 +29,7 @@ import { Errors } from "../../wire/errors.ts";
 import { type ConfChange, ConfChangeType } from "../../wire/generated/messages/raft.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { requestTimeoutMs } from "../options.ts";
+import type { CancelableCall } from "../replication/proposals.ts";
 import { RequestIds } from "../replication/request-ids.ts";
 import { memberIdOf } from "./identity.ts";
 import type { ReconfigCheck } from "./reconfig-check.ts";
@@ -57,6 +58,8 @@ interface PendingChange {
   readonly change: ConfChange;
   readonly startedAtMs: number;
   readonly done: MembersDone;
+  /** If it is canceled before Raft has accepted the change, the change is dropped. */
+  readonly call: CancelableCall | undefined;
   /** True once Raft has accepted the change. */
   isAccepted: boolean;
 }
@@ -92,28 +95,29 @@ export class Membership {
     peerUrls: readonly string[],
     isLearner: boolean,
     done: (result: readonly MemberRecord[] | RpcError, added: MemberRecord) => void,
+    call?: CancelableCall,
   ): void {
     const { clock } = this.#deps;
     const sorted = [...peerUrls].sort();
     const id = memberIdOf(sorted, String(Math.floor(clock.wallMs() / 1000)));
     const added: MemberRecord = { id, peerUrls: sorted, isLearner, name: "", clientUrls: [] };
-    this.addMember(added, (result) => done(result, added));
+    this.addMember(added, (result) => done(result, added), call);
   }
 
   /** Adds a member whose ID the caller has chosen. */
-  addMember(added: MemberRecord, done: MembersDone): void {
+  addMember(added: MemberRecord, done: MembersDone, call?: CancelableCall): void {
     const { check } = this.#deps;
     const rejection = check?.checkAddition(added) ?? null;
     const type = added.isLearner ? "ConfChangeAddLearnerNode" : "ConfChangeAddNode";
     if (rejection !== null) done(rejection);
     else {
-      const propose = (): void => this.#propose(type, added.id, encodeMember(added), done);
+      const propose = (): void => this.#propose(type, added.id, encodeMember(added), done, call);
       this.#afterCheck(check?.checkAdditionCopies(), propose, done);
     }
   }
 
-  remove(id: bigint, done: MembersDone): void {
-    this.#remove(id, NO_CONTEXT, done);
+  remove(id: bigint, done: MembersDone, call?: CancelableCall): void {
+    this.#remove(id, NO_CONTEXT, done, call);
   }
 
   /** Removes a member on behalf of auto-join, which allows its host to join again. */
@@ -121,21 +125,21 @@ export class Membership {
     this.#remove(id, EVICTION_CONTEXT, done);
   }
 
-  #remove(id: bigint, context: Uint8Array, done: MembersDone): void {
+  #remove(id: bigint, context: Uint8Array, done: MembersDone, call?: CancelableCall): void {
     const { check, members } = this.#deps;
     const rejection = check?.checkRemoval(id) ?? null;
     if (rejection !== null) done(rejection);
     else if (members.isLastVoter(id)) done(Errors.MemberNotEnoughStarted);
     else {
-      const propose = (): void => this.#propose("ConfChangeRemoveNode", id, context, done);
+      const propose = (): void => this.#propose("ConfChangeRemoveNode", id, context, done, call);
       this.#afterCheck(check?.checkRemovalCopies(id), propose, done);
     }
   }
 
-  update(id: bigint, peerUrls: readonly string[], done: MembersDone): void {
+  update(id: bigint, peerUrls: readonly string[], done: MembersDone, call?: CancelableCall): void {
     // Only the peer URLs are applied. The other fields are placeholders.
     const changed = { id, peerUrls, isLearner: false, name: "", clientUrls: [] };
-    this.#propose("ConfChangeUpdateNode", id, encodeMember(changed), done);
+    this.#propose("ConfChangeUpdateNode", id, encodeMember(changed), done, call);
   }
 
   /** Promotes a learner to voter. The caller has checked that it is ready. */
@@ -211,6 +215,7 @@ export class Membership {
     nodeId: bigint,
     context: Uint8Array,
     done: MembersDone,
+    call?: CancelableCall,
   ): void {
     if (this.#deps.tasks.isCanceled) {
       done(Errors.Stopped);
@@ -220,12 +225,16 @@ export class Membership {
     assert(!this.#pending.has(idLow), "two membership changes have the same request ID", idLow);
     const change = { type: ConfChangeType[type], nodeId, context, id: this.#ids.toBigInt(idLow) };
     const startedAtMs = this.#deps.clock.monotonicMs();
-    const pending: PendingChange = { change, startedAtMs, done, isAccepted: false };
+    const pending: PendingChange = { change, startedAtMs, done, call, isAccepted: false };
     this.#pending.set(idLow, pending);
     this.#proposeToRaft(idLow, pending);
   }
 
   #proposeToRaft(idLow: number, pending: PendingChange): void {
+    if (pending.call?.isCanceled === true) {
+      this.#fail(idLow, Errors.Canceled);
+      return;
+    }
     const result = this.#deps.raft.proposeConfChange(pending.change);
     // No leader can take the change now, so `tick` retries it.
     if (result === "unavailable") return;

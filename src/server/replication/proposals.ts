@@ -19,6 +19,7 @@ import { type AuthInfo, NO_USER } from "../../state/auth/permissions.ts";
 import type { ApplyOutcome } from "../../state/outcome.ts";
 import { Errors } from "../../wire/errors.ts";
 import { sizeOfProposal, writeProposal } from "../../wire/internal-raft-request.ts";
+import type { Caller } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { requestTimeoutMs } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
@@ -70,6 +71,8 @@ export function mayStillApply(error: RpcError): boolean {
  */
 const neverProposed: RpcError = new RpcError(Code.DeadlineExceeded, "context deadline exceeded");
 
+export type CancelableCall = Pick<Caller, "isCanceled">;
+
 interface Failure {
   readonly waiter: Waiter;
   readonly error: RpcError;
@@ -78,6 +81,7 @@ interface Failure {
 interface HeldProposal {
   readonly low: number;
   readonly data: Uint8Array;
+  readonly call: CancelableCall | undefined;
 }
 
 type ProposalRaft = Pick<Raft, "propose" | "commit" | "lead" | "term" | "uncommittedBytes">;
@@ -168,7 +172,8 @@ export class Proposals {
    * Proposes `bytes[start, end)`, the encoded request, as field `field` of InternalRaftRequest. The
    * bytes are copied. `waiter` gets the result, possibly before this returns. Every member checks
    * the permissions of `authInfo` when it applies the entry. The request's timeout and latency
-   * count from `arrivedAtMs`.
+   * count from `arrivedAtMs`. A request that has to wait for a leader is dropped if `call` is
+   * canceled meanwhile, because it could overwrite what its client has written elsewhere since.
    *
    * Only admission control calls this. Use `Admission.write` or `Admission.writeInternal`.
    */
@@ -179,6 +184,7 @@ export class Proposals {
     end: number,
     waiter: Waiter,
     authInfo: AuthInfo = NO_USER,
+    call: CancelableCall | undefined = undefined,
     arrivedAtMs: number = this.#clock.monotonicMs(),
   ): void {
     const low = this.#ids.nextLow();
@@ -190,7 +196,7 @@ export class Proposals {
     waiter.proposedAtMs = arrivedAtMs;
     this.#waiters.add(low, waiter, sizeBytes);
     this.#proposedBytes += sizeBytes;
-    this.#proposeToRaft(data, low);
+    this.#proposeToRaft(data, low, call);
   }
 
   /** Removes and returns the waiter of a completed request. */
@@ -207,12 +213,12 @@ export class Proposals {
     return waiter;
   }
 
-  #proposeToRaft(data: Uint8Array, low: number): void {
+  #proposeToRaft(data: Uint8Array, low: number, call: CancelableCall | undefined): void {
     const result = this.#raft.propose(data);
     if (result === "ok") {
       this.#wake();
     } else if (result === "unavailable" && this.#awaitingLeader.length < MAX_HELD_PROPOSALS) {
-      this.#awaitingLeader.push({ low, data });
+      this.#awaitingLeader.push({ low, data, call });
       this.#awaitingLeaderBytes += data.length;
     } else {
       this.#fail(low, result === "dropped" ? proposalDropped : Errors.NoLeader);
@@ -231,8 +237,10 @@ export class Proposals {
     const queued = this.#awaitingLeader;
     this.#awaitingLeader = [];
     this.#awaitingLeaderBytes = 0;
-    for (const { low, data } of queued)
-      if (this.#waiters.get(low) !== undefined) this.#proposeToRaft(data, low);
+    for (const { low, data, call } of queued) {
+      if (call?.isCanceled === true) this.#fail(low, Errors.Canceled);
+      else if (this.#waiters.get(low) !== undefined) this.#proposeToRaft(data, low, call);
+    }
   }
 
   /**

@@ -2,13 +2,17 @@
 // does not expose the ID, so this module intercepts the ID generator. A write gets its ID when it
 // is proposed, so the two places where it can wait before that are intercepted too.
 
+import { Raft } from "../../../src/raft/raft.ts";
 import { WriteQueue } from "../../../src/server/admission/write-queue.ts";
 import { Proposals, type Waiter } from "../../../src/server/replication/proposals.ts";
 import { Reads } from "../../../src/server/replication/reads.ts";
 import { RequestIds } from "../../../src/server/replication/request-ids.ts";
+import { Proposal, RequestField, readProposal } from "../../../src/wire/internal-raft-request.ts";
 
 interface TrackedRequest {
   requestId: string | undefined;
+  /** Called when Raft accepts a put that was made for this request. */
+  onPutProposed?: () => void;
 }
 
 /** The request that the member is handling right now. */
@@ -52,4 +56,18 @@ const { propose } = Proposals.prototype;
 Proposals.prototype.propose = function (this: Proposals, ...proposal): void {
   const [, , , , waiter] = proposal;
   trackRequestId(waitingForSpace.get(waiter) ?? current, () => propose.apply(this, proposal));
+};
+
+const awaitingLeader = new WeakMap<Uint8Array, TrackedRequest | undefined>();
+const decoded = new Proposal();
+const proposeToRaft = Raft.prototype.propose;
+Raft.prototype.propose = function (this: Raft, data) {
+  const request = awaitingLeader.get(data) ?? current;
+  const result = proposeToRaft.call(this, data);
+  if (result === "unavailable") awaitingLeader.set(data, request);
+  if (result === "ok" && request?.onPutProposed !== undefined) {
+    readProposal(data, decoded);
+    if (decoded.field === RequestField.Put) request.onPutProposed();
+  }
+  return result;
 };

@@ -3,6 +3,7 @@
 // that sent it has crashed.
 
 import type { Member } from "../../../src/server/member/member.ts";
+import { Paths } from "../../../src/wire/generated/services.ts";
 import { NOT_WAITING } from "../../../src/wire/request-outcomes.ts";
 import { Code, type RpcError } from "../../../src/wire/status.ts";
 import type { SimRandom } from "../sim-random.ts";
@@ -11,6 +12,7 @@ import { trackRequestId } from "./request-ids.ts";
 import { checkResponse, type SentRequest } from "./responses.ts";
 import { SimCall, SlowCall } from "./sim-call.ts";
 import type { SimNode } from "./sim-node.ts";
+import { Violation } from "./violation.ts";
 
 /** Longer than any server-side timeout. */
 const CLIENT_TIMEOUT_MS = 12_000;
@@ -116,10 +118,27 @@ export class SimClient {
       else onResponse(response);
     });
     node.openCalls.add(call);
+    if (sent.path === Paths.KV.Put && !member.status.hasLeader) {
+      this.#maybeAbandon(sent, call, () => end(undefined, "abandoned"));
+    }
     const { request } = sent;
     trackRequestId(sent, () => method.handle(call, request, 0, request.length));
     isSynchronous = false;
     if (syncResponse !== undefined) onResponse(syncResponse);
+  }
+
+  /** Gives up on a put before the member does, unless the run compares timeouts with the status. */
+  #maybeAbandon(sent: SentRequest, call: SimCall, onAbandoned: () => void): void {
+    const { cluster } = this;
+    if (cluster.plan.checksDiagnosis || cluster.plan.checksOutages || this.random.oneIn(2)) return;
+    const onPutProposed = (): void =>
+      cluster.fail(new Violation("an abandoned put is not proposed", sent.name));
+    cluster.world.schedule.after(this.random.between(0, 1000), () => {
+      if (call.isCanceled) return;
+      onAbandoned();
+      call.disconnect();
+      Object.assign(sent, { onPutProposed });
+    });
   }
 
   /** Counts how a request ends, as the transports do. Pass its response to the result. */
