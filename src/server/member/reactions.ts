@@ -192,8 +192,12 @@ export class Reactions implements ApplyListener {
    */
   advanced(submittedCommit: number): void {
     const { raft, state, snapshots, cluster } = this.#deps;
-    // A snapshot record must not be ahead of the commit index in the WAL.
-    snapshots.log.recordIfDue(Math.min(state.appliedIndex, submittedCommit));
+    // A crash can lose the WAL's latest commit index. The database is then ahead of Raft until Raft
+    // has returned the entries in between again, which can take several Ready cycles.
+    if (state.appliedIndex <= raft.applied) {
+      // A snapshot record must not be ahead of the commit index in the WAL.
+      snapshots.log.recordIfDue(Math.min(state.appliedIndex, submittedCommit));
+    }
     cluster.membership.sendResponses();
     if (raft.lead === 0n && !this.#isQuarantined) cluster.leadership.campaignIfAlone();
   }
