@@ -176,12 +176,37 @@ export class Condition {
 
 // Combining tasks
 
-/** Returns the task's error instead of throwing it. An `InvariantError` is still thrown. */
+/** Reports whether JavaScript has raised `error` because of a mistake in the code. */
+export function isProgrammingError(error: unknown): error is Error {
+  return [TypeError, RangeError, ReferenceError].some((type) => error instanceof type);
+}
+
+let onProgrammingError: (error: Error) => void = () => {};
+
+/**
+ * Sets the function that is called when a task's programming error is about to be handled like a
+ * failure of a peer or a disk. The simulator fails the run. A member logs the error and continues,
+ * because otherwise one unexpected response from a peer could stop every member.
+ */
+export function setProgrammingErrorHandler(handler: (error: Error) => void): void {
+  onProgrammingError = handler;
+}
+
+/** Keeps a bug from going unnoticed when an error is handled or dropped. */
+function surfaceBug(error: unknown): void {
+  if (error instanceof InvariantError) throw error;
+  if (isProgrammingError(error)) onProgrammingError(error);
+}
+
+/**
+ * Returns the task's error instead of throwing it. An `InvariantError` is still thrown, and a
+ * programming error is also reported (see `setProgrammingErrorHandler`).
+ */
 export function* attempt<T>(task: Task<T>): Task<T | Error> {
   try {
     return yield* task;
   } catch (error) {
-    if (error instanceof InvariantError) throw error;
+    surfaceBug(error);
     return error as Error;
   }
 }
@@ -436,7 +461,7 @@ class Fiber<T> {
   #unwind(lastResult: unknown): Outcome<T> {
     const { done } = this.#task.return(undefined as T);
     assert(done === true, "a canceled task waited in a finally block");
-    if (lastResult instanceof InvariantError) throw lastResult;
+    surfaceBug(lastResult);
     return { kind: "canceled" };
   }
 }

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 import type { Clock, PeerHandlers } from "../../src/io/io.ts";
+import { attempt, sleep, type Task, TaskScope } from "../../src/io/task.ts";
 import { type Message, MessageType, newMessage } from "../../src/wire/generated/messages/raft.ts";
 import { NO_FAULTS, type SimNetwork, urlOf } from "./sim-network.ts";
 import { SimRandom } from "./sim-random.ts";
@@ -245,4 +246,17 @@ describe("SimRandom", () => {
       assert.ok(Number.isInteger(value) && value >= 0 && value < 2 ** 48);
     }
   });
+});
+
+it("a programming error in a task fails the run, even if the task handles errors", () => {
+  const world = new SimWorld(1);
+  const { clock } = world.machine(1n).start();
+  function* failWith(error: Error): Task {
+    yield* sleep(clock, 1);
+    throw error;
+  }
+  new TaskScope().spawn("peer error", attempt(failWith(new Error("connection refused"))));
+  world.runFor(10);
+  new TaskScope().spawn("bug", attempt(failWith(new TypeError("not a function"))));
+  assert.throws(() => world.runFor(10), /programming error: TypeError: not a function/);
 });

@@ -7,8 +7,9 @@
 //   world.runFor(1000);
 //   machine.crash(); machine.start(); …
 
-import { assert } from "../../src/base/assert.ts";
+import { assert, InvariantError } from "../../src/base/assert.ts";
 import type { Io, RequestNetwork } from "../../src/io/io.ts";
+import { setProgrammingErrorHandler } from "../../src/io/task.ts";
 import { Schedule, SimClock } from "./sim-clock.ts";
 import { SimDisk } from "./sim-disk.ts";
 import { SimNetworkFabric } from "./sim-network.ts";
@@ -25,6 +26,10 @@ export class SimWorld {
   readonly #machines = new Map<bigint, SimMachine>();
 
   constructor(seed: number) {
+    // Production code never catches an `InvariantError`, so this fails the run.
+    setProgrammingErrorHandler((cause) => {
+      throw new InvariantError(`a task has a programming error: ${cause.stack}`, { cause });
+    });
     this.seed = seed;
     this.random = new SimRandom(seed);
     this.network = new SimNetworkFabric(this.schedule, this.random.fork("network"));

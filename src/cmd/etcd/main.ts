@@ -12,6 +12,7 @@ import {
 import { onProxyReady, processHost, StopSignals } from "../../daemon/process.ts";
 import { fatalErrorText } from "../../daemon/telemetry/fatal-error.ts";
 import { createLogger } from "../../daemon/telemetry/logger.ts";
+import { setProgrammingErrorHandler } from "../../io/task.ts";
 
 /** Starts the member. Resolves when it serves clients. */
 export async function main(): Promise<void> {
@@ -52,6 +53,9 @@ async function run(signals: StopSignals): Promise<void> {
       error: error.message,
       stacktrace: error.stack,
     });
+  });
+  setProgrammingErrorHandler(({ message, stack }) => {
+    log.error("a task failed because of an internal error", { error: message, stacktrace: stack });
   });
   // Node would print warnings as plain text between the JSON lines of the log.
   process.removeAllListeners("warning");

@@ -2,8 +2,10 @@
 // message, applied entry and log line to the invariant checkers.
 
 import { EventEmitter } from "node:events";
+import { InvariantError } from "../../../src/base/assert.ts";
 import { CorruptionError } from "../../../src/base/corruption-error.ts";
 import type { Logger } from "../../../src/base/log.ts";
+import { isProgrammingError } from "../../../src/io/task.ts";
 import type { Entry } from "../../../src/raft/ready.ts";
 import { EntryType } from "../../../src/raft/ready.ts";
 import {
@@ -162,7 +164,7 @@ export class SimCluster implements NodeObserver {
       const reason = error instanceof ProcessExit ? error.cause : error;
       node.lastError = reason as Error;
       this.trace.add(`m${node.number} failed to start: ${reason}`);
-      if (!this.faultyDisks.has(node)) throw reason;
+      if (!this.#isExplainedByDisk(node, reason)) throw reason;
       return false;
     }
   }
@@ -388,6 +390,12 @@ export class SimCluster implements NodeObserver {
     throw exit;
   }
 
+  /** A faulty disk is a reason to exit, but not for a bug. */
+  #isExplainedByDisk(node: SimNode, error: unknown): boolean {
+    const isBug = error instanceof InvariantError || isProgrammingError(error);
+    return this.faultyDisks.has(node) && !isBug;
+  }
+
   #handleExit({ node, generation, cause }: ProcessExit): void {
     if (node.generation !== generation || !node.isRunning) return;
     this.trace.add(`m${node.number} exited: ${cause}`);
@@ -396,7 +404,7 @@ export class SimCluster implements NodeObserver {
     const foundCorruption =
       node.isStopping && node === this.corrupted && cause instanceof CorruptionError;
     require(foundCorruption ||
-      this.faultyDisks.has(node), "a process exits only if its disk failed", () => {
+      this.#isExplainedByDisk(node, cause), "a process exits only if its disk failed", () => {
       // Operator-facing errors have no stack trace.
       return `m${node.number}: ${(cause as Error).stack ?? cause}`;
     });
