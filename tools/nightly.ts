@@ -83,6 +83,7 @@ const JOBS: readonly Job[] = [
     },
   },
   { name: "coverage", command: `${LONG_TIMEOUT} ${RUN} tools/coverage.ts` },
+  { name: "limit-coverage", command: `${LONG_TIMEOUT} ${RUN} tools/limit-coverage.ts` },
   {
     name: "newest-node-full",
     command: `${FULL} ${WITH_NEWEST_NODE} bash -c 'npm test && npm test -- --tier integration'`,

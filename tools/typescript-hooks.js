@@ -1,6 +1,7 @@
 // Module hooks that load .ts files by replacing their types with whitespace, as newer versions of
 // Node.js do natively (with the same library). Lines and columns do not move, so stack traces,
-// assertion messages, debuggers and coverage tools need no source maps.
+// assertion messages, debuggers and coverage tools need no source maps. The hooks also turn the
+// limits of production code into variables, which tests can shrink (limits/declarations.js).
 //
 // Every test process imports hundreds of modules, so the results are cached by content hash, and
 // the transformer is loaded only on a cache miss.
@@ -8,13 +9,19 @@
 import { createHash, randomUUID } from "node:crypto";
 import { mkdirSync, readFileSync, renameSync, writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
+import { relative } from "node:path";
 import { fileURLToPath } from "node:url";
+import { hasLimits, makeLimitsVariable } from "./limits/declarations.js";
 
 const require = createRequire(import.meta.url);
 const CACHE = fileURLToPath(new URL("../node_modules/.cache/typescript/", import.meta.url));
-/** Part of every cache key, so that editing this file invalidates the cache. */
+const ROOT = fileURLToPath(new URL("..", import.meta.url));
+const probes = process.env.QUORATE_LIMIT_COVERAGE ? await import("./limits/probes.js") : undefined;
+/** Part of every cache key, so that editing a transformation invalidates the cache. */
 const SALT = createHash("sha1")
   .update(readFileSync(new URL(import.meta.url)))
+  .update(readFileSync(new URL("limits/declarations.js", import.meta.url)))
+  .update(probes ? readFileSync(new URL("limits/probes.js", import.meta.url)) : "")
   .digest();
 
 export function resolve(specifier, context, nextResolve) {
@@ -38,7 +45,10 @@ function cachedTransform(path) {
   } catch {
     // Cache miss.
   }
-  const code = transform(source.toString(), path);
+  const file = relative(ROOT, path);
+  const text = source.toString();
+  let code = transform(hasLimits(file) ? makeLimitsVariable(text, file) : text, path);
+  if (probes && hasLimits(file)) code = probes.addProbes(code, file);
   try {
     mkdirSync(CACHE, { recursive: true });
     // Rename into place, because concurrent test processes must not read a partial entry.

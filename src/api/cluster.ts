@@ -94,6 +94,7 @@ function toMessage({ id, name, peerUrls, clientUrls, isLearner }: MemberRecord):
 /**
  * Maximum total length of a member's peer URLs. It is limited because, while the member is down,
  * its peers dial every URL and log each failure. A real member needs a few dozen characters.
+ * @atLeast 256 An ordinary member must fit.
  */
 const MAX_URLS_LENGTH = 16 * 1024;
 const MAX_REQUEST_BYTES: number = 2 * MAX_URLS_LENGTH;

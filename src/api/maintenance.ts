@@ -64,6 +64,7 @@ interface MaintenanceContext extends ServiceContext {
  * The maximum number of active alarms. A limit is needed because clients can raise alarms for
  * nonexistent member IDs, and every Status response lists them all. A real cluster has at most a
  * few dozen.
+ * @atLeast 16 Every member must be able to raise both kinds of alarm.
  */
 const MAX_ALARMS = 1000;
 

@@ -34,7 +34,10 @@ interface ThrottleAdmin extends ServiceContext {
   readonly throttles: Pick<Throttles, "active" | "refresh">;
 }
 
-/** Limits the size of a throttle's key, and the cost of matching a request against the selector. */
+/**
+ * Limits the size of a throttle's key, and the cost of matching a request against the selector.
+ * @atLeast 128 An ordinary selector must fit.
+ */
 const MAX_SELECTOR_BYTES = 2048;
 /** Upper bound of the rate and of the duration (ms), so that both fit into the stored value. */
 const MAX_RATE_OR_DURATION = 1e14;

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 import fc from "fast-check";
+import { assertWithSmallLimits } from "../../test/support/property.ts";
 import { crc32c } from "./crc32c.ts";
 
 const latin1 = (text: string): Uint8Array => Buffer.from(text, "latin1");
@@ -38,7 +39,7 @@ describe("crc32c", () => {
         assert.equal(crc32c(bytes, middle, end, crc32c(bytes, start, middle)), expected);
       },
     );
-    fc.assert(property, { numRuns: 300 });
+    assertWithSmallLimits(property, { numRuns: 300 });
   });
 });
 

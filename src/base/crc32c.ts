@@ -7,6 +7,7 @@ const POLYNOMIAL = 0x82f63b78;
 /**
  * The minimum input length for slicing-by-16. It reads 32-bit words through a DataView, which is
  * 1.7x faster, but allocating the DataView pays off only for long inputs.
+ * @atLeast 16 One iteration reads 16 bytes.
  */
 const SLICE_16_MIN_BYTES = 512;
 

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
+import { assertWithSmallLimits } from "../../test/support/property.ts";
 import { MoveCounter, sortIndexes } from "./incremental-sort.ts";
 import { GeneratorJob, Job } from "./job.ts";
 
@@ -13,7 +14,7 @@ function expected(values: readonly number[]): number[] {
 }
 
 test("the sort is correct and stable", () => {
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(fc.array(fc.nat(20), { maxLength: 200 }), (values) => {
       assert.deepEqual(sorted(values), expected(values));
     }),

@@ -6,8 +6,12 @@
 import { maxOf } from "./lists.ts";
 
 const SPLIT_THRESHOLD = 8192;
+/** @fixed `SHARD_BY_PREFIX` is computed from it when the module loads. */
 const SHARD_COUNT = 64;
-/** The number of high hash bits that select the shard. */
+/**
+ * The number of high hash bits that select the shard.
+ * @fixed `SHARD_BY_PREFIX` is computed from it when the module loads.
+ */
 const PREFIX_BITS = 12;
 const SHARD_BY_PREFIX: Uint8Array = Uint8Array.from({ length: 1 << PREFIX_BITS }, (_, prefix) =>
   Math.floor(SHARD_COUNT * Math.log2(1 + prefix / (1 << PREFIX_BITS))),

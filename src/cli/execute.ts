@@ -23,7 +23,10 @@ interface Streams {
   err(text: string): void;
 }
 
-/** Maximum edit distance for suggested commands. */
+/**
+ * Maximum edit distance for suggested commands.
+ * @fixed The output must match etcd's.
+ */
 const MAX_SUGGESTION_DISTANCE = 2;
 
 /** The hidden command that the shell completion scripts call to get candidates. */
@@ -200,7 +203,10 @@ function commandLines<Context>(path: CommandPath<Context>, typed: string): strin
 
 // Help and usage output, in cobra's layout.
 
-/** Minimum width of the name column, so that short lists line up. */
+/**
+ * Minimum width of the name column, so that short lists line up.
+ * @fixed The output must match etcd's.
+ */
 const MIN_NAME_WIDTH = 11;
 
 /** Returns the placeholder for a flag's value: a backquoted word in its usage, or else its type. */

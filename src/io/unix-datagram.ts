@@ -9,7 +9,10 @@ const SOCK_DGRAM = 2;
 const SOCK_CLOEXEC = 0o2000000;
 const MSG_DONTWAIT = 0x40;
 const MSG_NOSIGNAL = 0x4000;
-/** Size of sockaddr_un without the address family. */
+/**
+ * Size of sockaddr_un without the address family.
+ * @fixed The kernel defines it.
+ */
 const MAX_PATH_BYTES = 108;
 
 let socket: LibcFunction | undefined;

@@ -40,6 +40,7 @@ export const defaultLimits: Limits = {
 /**
  * Maximum open streams per connection. etcd's default is unlimited, but a legitimate client opens
  * far fewer.
+ * @atLeast 16 A client's watches must leave streams for its requests.
  */
 export const MAX_CONNECTION_STREAMS = 65_536;
 /**
@@ -64,18 +65,26 @@ export const MAX_USER_AGENT_BYTES = 512;
 /**
  * A stream's initial receive window. A larger request waits in a queue until the server grants it
  * more window (request-memory.ts).
+ * @fixed Clients may use HTTP/2's initial window before they receive our settings.
  */
 export const STREAM_WINDOW_BYTES = 65_535;
 /**
  * A connection's receive window. It is replenished on receipt, so it only limits data in flight.
+ * @atLeast 65_536 It must exceed HTTP/2's initial window.
  */
 export const CONNECTION_WINDOW_BYTES: number = 8 * MIB;
 
-/** Limits an encoded header block, including CONTINUATIONs. A typical request has 200 bytes. */
+/**
+ * Limits an encoded header block, including CONTINUATIONs. A typical request has 200 bytes.
+ * @atLeast 1024 An ordinary request must fit.
+ */
 export const MAX_HEADER_BLOCK_BYTES: number = 32 * 1024;
 /** Limits the frames of a header block after the first (CVE-2024-27316: endless CONTINUATION). */
 export const MAX_CONTINUATION_FRAMES = 16;
-/** SETTINGS_MAX_HEADER_LIST_SIZE, the decoded size. The auth token is the only large field. */
+/**
+ * SETTINGS_MAX_HEADER_LIST_SIZE, the decoded size. The auth token is the only large field.
+ * @atLeast 1024 An ordinary request must fit.
+ */
 export const MAX_HEADER_LIST_BYTES: number = 32 * 1024;
 
 /**
@@ -88,11 +97,13 @@ export const MAX_RESETS_PER_SECOND = 1000;
 /**
  * Limits control frames per second, against PING, SETTINGS and PRIORITY floods. Each response that
  * the server sends resets the count.
+ * @atLeast 2000 A well-behaved client must not count as an attacker.
  */
 export const MAX_CONTROL_FRAMES_PER_SECOND = 10_000;
 /**
  * Limits SETTINGS frames that enlarge all stream windows, because each can wake up to 65,536
  * blocked streams. A client's bandwidth estimator doubles the window about eight times in total.
+ * @fixed A well-behaved client needs nearly as many.
  */
 export const MAX_WINDOW_GROWTHS_PER_SECOND = 20;
 /** A WINDOW_UPDATE with a smaller increment counts toward the control frame limit, like a PING. */

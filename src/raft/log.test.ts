@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import test from "node:test";
 import fc from "fast-check";
+import { assertWithSmallLimits } from "../../test/support/property.ts";
 import { InvariantError } from "../base/assert.ts";
 import { encodeEntry } from "../wire/generated/messages/raft.ts";
 import { encodedEntryBytes, RaftLog } from "./log.ts";
@@ -112,7 +113,7 @@ test("compactIndexForSize finds the longest suffix within a memory limit", () =>
 
 test("the computed entry size equals the encoded size", () => {
   const termOrIndex = fc.oneof(fc.nat(300), fc.maxSafeNat());
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(
       termOrIndex,
       termOrIndex,
@@ -199,7 +200,7 @@ function overlapping(
 }
 
 test("append, merge and compact have the same effect as on an array", () => {
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(fc.array(action, { maxLength: 60 }), (actions) => {
       const log = logOf([]);
       const model: LogModel = { offset: 0, offsetTerm: 0, terms: [] };
@@ -245,7 +246,7 @@ const terms = fc
   .map((steps) => steps.map((_, i) => 1 + steps.slice(0, i + 1).reduce((a, b) => a + b, 0)));
 
 test("findConflictByTerm returns the same index as a linear search", () => {
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(terms, fc.nat(14), fc.nat(14), fc.nat(12), (list, index, term, offset) => {
       const log = logOf(list);
       const compacted = Math.min(offset, list.length);
@@ -260,7 +261,7 @@ test("findConflictByTerm returns the same index as a linear search", () => {
 });
 
 test("the hints of leader and follower never skip an index at which the logs agree", () => {
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(terms, terms, fc.nat(4), (leaderTerms, followerTerms, common) => {
       // Two logs that share a prefix and, by the Log Matching Property, differ everywhere after it.
       const shared = leaderTerms.slice(0, common);

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import test from "node:test";
 import fc from "fast-check";
+import { assertWithSmallLimits } from "../../test/support/property.ts";
 import { InvariantError } from "../base/assert.ts";
 import { Inflights, Progress } from "./progress.ts";
 
@@ -109,7 +110,7 @@ test("the in-flight window behaves like a list for any sequence of operations", 
     fc.record({ kind: fc.constant("clear" as const) }),
   );
   const actionList = fc.array(action, { maxLength: 200 });
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(
       actionList,
       fc.integer({ min: 1, max: 40 }),

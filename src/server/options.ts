@@ -3,7 +3,6 @@
 
 import type { MemberFlagOptions } from "../config/flags.ts";
 import type { MemberRecord } from "../state/members.ts";
-import type { WatchLimits } from "../state/watch/watcher.ts";
 
 export interface JwtOptions {
   /** The algorithm, such as "RS256". */
@@ -50,9 +49,6 @@ export interface BackupOptions {
   readonly ageRecipients?: readonly string[];
   /** Overrides `CHECK_INTERVAL_MS` (backup/backup-store.ts), for short simulations. */
   readonly checkIntervalMs?: number;
-  /** Override the limits in backup/archive-writer.ts, for short simulations. */
-  readonly maxBatchSegments?: number;
-  readonly maxDirectoryFiles?: number;
 }
 
 export type AutoCompaction =
@@ -88,44 +84,26 @@ export interface AutoJoinOptions {
  */
 export const MAX_STARTUP_READ_BYTES: number = 64 << 20;
 
-/** Limits that have no flag, but that tests can lower. */
+/**
+ * Settings that have no flag, but that tests can change per member. A constant limit needs no
+ * option, because tests can set it directly (test/support/limits.ts).
+ */
 export interface TestOptions {
   /** The time between two rounds of lease checkpoints. Default: 5 minutes. */
   readonly leaseCheckpointIntervalMs?: number | undefined;
-  /** The WAL growth that triggers a snapshot of the Raft log. Default: 256 MiB. */
-  readonly snapshotBytes?: number | undefined;
-  /** The maximum size of the applied log entries that stay in memory. Default: 16 MiB. */
-  readonly catchupBytes?: number | undefined;
   /** Limits every hold and backoff of leader placement. Default: up to an hour. */
   readonly maxPlacementWaitMs?: number | undefined;
   /** Overrides the result of `debtAllowanceBytes`. */
   readonly debtAllowanceBytes?: number | undefined;
-  /** Overrides the size of the bulk window. Writes that exceed it count as bulk writes. */
-  readonly bulkWindowBytes?: number | undefined;
-  /** Overrides the size above which a Range response is streamed. */
-  readonly maxInPlaceRangeBytes?: number | undefined;
-  /** Overrides some of `defaultWatchLimits`. */
-  readonly watchLimits?: Partial<WatchLimits> | undefined;
   /** The WAL that may be kept for a lagging follower. Default: derived from the database's size. */
   readonly walCatchupBytes?: number | undefined;
   /** The size of a WAL segment. Default: 64 MB. */
   readonly walSegmentBytes?: number | undefined;
-  /** Overrides `LARGE_DATABASE_BYTES`, from which followers prefer the WAL to a snapshot. */
-  readonly largeDatabaseBytes?: number | undefined;
-  /** Overrides `MAX_UNAPPLIED_BYTES`, at which a follower stops acknowledging entries. */
-  readonly maxUnappliedBytes?: number | undefined;
-  /** Overrides `MAX_STARTUP_READ_BYTES`. */
-  readonly maxStartupReadBytes?: number | undefined;
   /**
    * The number of keys that a large request processes before it yields to other work. Default: as
    * many as take about 0.5 ms.
    */
   readonly keysPerStep?: number | undefined;
-  /**
-   * The maximum size of the changes that continuous backup queues for upload. Default: derived from
-   * `memoryBytes`.
-   */
-  readonly archiveQueueBytes?: number | undefined;
 }
 
 export interface MemberOptions extends MemberFlagOptions, TestOptions {

@@ -23,7 +23,10 @@ import { ProtoError } from "../wire/protobuf/reader.ts";
 import { errorTextOf, methodNotAllowed, queryPeer, textResponse } from "./peer-http.ts";
 
 export const PEER_RPC_PREFIX = "/quorate/rpc/";
-/** Bounds the time to decode a response. Most have less than 100 bytes. */
+/**
+ * Bounds the time to decode a response. Most have less than 100 bytes.
+ * @atLeast 4096 An ordinary response must fit.
+ */
 const DEFAULT_MAX_RESPONSE_BYTES = 16 * 1024;
 
 // The headers that etcd's transport uses for the same purpose.

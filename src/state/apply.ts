@@ -243,7 +243,10 @@ function checkNoSpaceAlarm(
   return requestCostBytes(field, data, start, end) > 0 ? Errors.NoSpace : null;
 }
 
-/** Larger than any throttle or prefix quota. */
+/**
+ * Larger than any throttle or prefix quota.
+ * @fixed It affects the result of apply.
+ */
 const MAX_SETTING_PUT_BYTES = 4096;
 
 /**

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
+import { assertWithSmallLimits } from "../../test/support/property.ts";
 import { ChunkAllocator, RecordBatch } from "./batch.ts";
 
 const stepsArbitrary = fc.array(
@@ -17,7 +18,7 @@ const stepsArbitrary = fc.array(
 );
 
 test("records are found by revision and return the bytes that were written", () => {
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(stepsArbitrary, (steps) => {
       const chunks = new ChunkAllocator();
       const batch = new RecordBatch(chunks);

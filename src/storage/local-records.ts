@@ -25,7 +25,10 @@ import {
   type RecordScope,
 } from "./local-record-table.ts";
 
-/** The largest record lists the founders of a cluster, which take at most 16 KiB in a request. */
+/**
+ * The largest record lists the founders of a cluster, which take at most 16 KiB in a request.
+ * @atLeast 4096 A larger record counts as corrupted.
+ */
 const MAX_RECORD_BYTES = 64 * 1024;
 /** JSON has no 64-bit integers, so an ID is stored as an object with only this key. */
 const ID_KEY = "$id";

@@ -4,6 +4,7 @@
 /** A list is full at this length, because the main thread looks it up in one step of about 2 ms. */
 const MAX_RECORDS = 4096;
 const MAX_KEY_BYTES = 1 << 20;
+/** @fixed Part of the list's layout. */
 const FIELDS_PER_RECORD = 4;
 
 export interface RecordList {

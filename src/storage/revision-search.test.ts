@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
+import { assertWithSmallLimits } from "../../test/support/property.ts";
 import { Db, emptyFile } from "./bolt/db.ts";
-import { copyRecords, RecordCopies } from "./record-copies.ts";
+import { copyRecords, MAX_COPIES, RecordCopies } from "./record-copies.ts";
 import { findRevision, newFoundRecord } from "./revision-search.ts";
 import { writeRevision } from "./schema.ts";
 
@@ -63,7 +64,7 @@ const recordsArbitrary: fc.Arbitrary<Record[]> = fc
   });
 
 test("every record is found by its revision, and missing ones are not", () => {
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(recordsArbitrary, (records) => {
       const bucket = dbWith(records).view.bucket("key")!;
       const found = newFoundRecord();
@@ -95,11 +96,11 @@ test("every record is found by its revision, and missing ones are not", () => {
 
 test("any selection of records is copied to the requested offsets", () => {
   const picks = fc.array(fc.nat(), { minLength: 1, maxLength: 100 });
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(recordsArbitrary, picks, (records, numbers) => {
       const live = records.filter(({ tombstone }) => !tombstone);
       fc.pre(live.length > 0);
-      const wanted = numbers.map((number) => live[number % live.length]!);
+      const wanted = numbers.slice(0, MAX_COPIES).map((number) => live[number % live.length]!);
       const { view } = dbWith(records);
       const copies = new RecordCopies();
       copies.reset(wanted.reduce((sum, { valueBytes }) => sum + valueBytes, 0));

@@ -29,6 +29,7 @@ const GROWTH_BYTES = 16 << 20;
 const MIN_FILE_BYTES = 32 << 10;
 /** Bytes truncated per step. This is bounded because the next commit waits for the truncation. */
 const TRUNCATE_STEP_BYTES = 16 << 20;
+/** @fixed Part of bbolt's file format. */
 const INITIAL_PAGES = 4;
 
 /** Thrown when another process has the database open; the caller may retry. */

@@ -28,7 +28,10 @@ const TXN: Fields = {
 const OPERATION: Fields = { 4: TXN };
 /** The `filters` field (5) of a WatchRequest's `create_request` (1). */
 const WATCH: Fields = { 1: { 5: "numbers" } };
-/** Generous, because only two filter types exist. */
+/**
+ * Generous, because only two filter types exist.
+ * @atLeast 4 A request with both filters has four elements.
+ */
 const MAX_FILTERS = 1000;
 
 /**

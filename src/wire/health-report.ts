@@ -67,7 +67,10 @@ export function requestTotals(members: readonly MemberHealth[]): RequestCounts {
   };
 }
 
-/** Limits the work and the output that a peer's malformed report can cause. */
+/**
+ * Limits the work and the output that a peer's malformed report can cause.
+ * @fixed A valid report must fit.
+ */
 const MAX_SETTINGS = 50;
 
 /** Returns undefined if the report is missing, or has no such setting that is a number. */

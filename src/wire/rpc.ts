@@ -12,7 +12,10 @@
 
 import type { RpcError } from "./status.ts";
 
-/** etcd's maximum message size. Many clients store the length in a signed 32-bit integer. */
+/**
+ * etcd's maximum message size. Many clients store the length in a signed 32-bit integer.
+ * @fixed Clients rely on it.
+ */
 export const MAX_MESSAGE_BYTES: number = 2 ** 31 - 1;
 
 /**

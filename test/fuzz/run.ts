@@ -3,10 +3,11 @@
 //   node --import ./tools/register.js test/fuzz/run.ts [--seconds 600] [TARGET ...]
 
 import { execFileSync, spawnSync } from "node:child_process";
-import { cpSync, existsSync, mkdirSync, writeFileSync } from "node:fs";
-import { join } from "node:path";
+import { cpSync, existsSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
+import { join, relative } from "node:path";
 import { parseArgs } from "node:util";
-import { buildSync } from "esbuild";
+import { build, type Plugin } from "esbuild";
+import { hasLimits, makeLimitsVariable } from "../../tools/limits/declarations.js";
 import { findRoot } from "../support/repository.ts";
 import { TARGETS } from "./targets.ts";
 
@@ -17,6 +18,18 @@ const MAX_INPUT_BYTES = 16 * 1024;
 const root = findRoot();
 const workDir = join(root, "dist/fuzz");
 const jazzer = join(workDir, "node_modules/@jazzer.js/core/dist/cli.js");
+
+/** Lets the targets shrink limits in the bundle, as the TypeScript loader does for other tests. */
+const variableLimits: Plugin = {
+  name: "variable-limits",
+  setup(bundler) {
+    bundler.onLoad({ filter: /\.ts$/ }, ({ path }) => {
+      const file = relative(root, path);
+      if (!hasLimits(file)) return undefined;
+      return { contents: makeLimitsVariable(readFileSync(path, "utf8"), file), loader: "ts" };
+    });
+  },
+};
 
 /** Returns the command that runs Node.js, with the glibc of QUORATE_FUZZ_SYSROOT if that is set. */
 function nodeCommand(): string[] {
@@ -31,7 +44,7 @@ function nodeCommand(): string[] {
 }
 
 /** Fuzzes one target. Returns false if the fuzzer found a failing input or could not start. */
-function fuzz(name: string, seconds: string): boolean {
+async function fuzz(name: string, seconds: string): Promise<boolean> {
   const corpus = join(workDir, "corpus", name);
   mkdirSync(corpus, { recursive: true });
   const target = TARGETS[name]!;
@@ -40,7 +53,8 @@ function fuzz(name: string, seconds: string): boolean {
   }
   // Jazzer.js instruments JavaScript, so the target is bundled first.
   const bundle = join(workDir, `${name}.cjs`);
-  buildSync({
+  await build({
+    plugins: [variableLimits],
     stdin: {
       contents: `import { TARGETS } from "./targets.ts"; export const fuzz = TARGETS.${name}.run;`,
       resolveDir: join(root, "test/fuzz"),
@@ -83,6 +97,7 @@ if (!existsSync(jazzer)) {
   cpSync(join(root, "test/fuzz/jazzer"), workDir, { recursive: true });
   execFileSync("npm", ["ci", "--ignore-scripts", "--no-audit"], { cwd: workDir, stdio: "inherit" });
 }
-const failed = names.filter((name) => !fuzz(name, values.seconds));
+const failed: string[] = [];
+for (const name of names) if (!(await fuzz(name, values.seconds))) failed.push(name);
 console.log(failed.length === 0 ? "no findings" : `FAILED: ${failed.join(", ")}; see ${workDir}`);
 process.exitCode = failed.length === 0 ? 0 : 1;

@@ -24,6 +24,7 @@ import {
 import {
   type DeleteRangeRequestInit,
   decodeDeleteRangeRequest,
+  decodeDeleteRangeResponse,
   decodePutRequest,
   decodeRangeRequest,
   decodeRangeResponse,
@@ -435,7 +436,9 @@ function normalize<T>(value: T): T {
 }
 
 function decoded(list: KeyValueList | null): KeyValue[] {
-  const kvs: KeyValue[] = [];
+  // A large deletion encodes the start of its list while it runs.
+  const encoded = new Uint8Array(Buffer.concat(list?.encoded?.chunks ?? []));
+  const kvs = decodeDeleteRangeResponse(encoded).prevKvs.map(normalize);
   for (let i = 0; i < (list?.count ?? 0); i++) kvs.push(normalize(decodeKeyValue(list!.at(i))));
   return kvs;
 }

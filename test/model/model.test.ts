@@ -6,11 +6,14 @@ import fc from "fast-check";
 import { silentLogger } from "../../src/base/log.ts";
 import { Backend } from "../../src/storage/backend.ts";
 import { SimWorld } from "../simulation/world.ts";
+import { assertWithSmallLimits } from "../support/property.ts";
 import { scaled } from "../support/scale.ts";
 import { type Step, steps } from "./arbitraries.ts";
 import { MemoryStorage, ModelChecker, type TestStorage } from "./model-checker.ts";
 
 const RUNS = scaled(120, 300);
+/** The model always returns the results of a transaction. */
+const LIMITS = { MAX_TXN_READ_BYTES: undefined };
 
 function runAll(storage: TestStorage, all: readonly Step[]): void {
   play(new ModelChecker(storage), all);
@@ -62,47 +65,47 @@ class SimStorage implements TestStorage {
 }
 
 test("state and model give the same responses", () => {
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(steps, (all) => runAll(new MemoryStorage(), all)),
-    { numRuns: RUNS },
+    { numRuns: RUNS, limits: LIMITS },
   );
 });
 
 test("state and model agree after a crash at any point", () => {
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(steps, steps, (before, after) => {
       runAll(new MemoryStorage(), [...before, { kind: "save" }, ...after, { kind: "crash" }]);
     }),
-    { numRuns: RUNS / 2 },
+    { numRuns: RUNS / 2, limits: LIMITS },
   );
 });
 
 test("state and model agree when the real backend crashes on a simulated disk", () => {
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(steps, fc.nat(), (all, seed) => {
       runAll(new SimStorage(seed), [...all, { kind: "crash" }]);
     }),
-    { numRuns: RUNS / 3 },
+    { numRuns: RUNS / 3, limits: LIMITS },
   );
 });
 
 test("a request that is applied in slices is atomic to readers", () => {
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(steps, (all) =>
       play(new ModelChecker(new MemoryStorage(), /* keysPerStep */ 1), all),
     ),
-    { numRuns: RUNS },
+    { numRuns: RUNS, limits: LIMITS },
   );
 });
 
 test("after a crash between two slices, the request is applied again from the log", () => {
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(steps, fc.nat(), fc.integer({ min: 1, max: 9 }), (all, seed, slice) => {
       play(new ModelChecker(new SimStorage(seed), /* keysPerStep */ 1, slice), [
         ...all,
         { kind: "crash" },
       ]);
     }),
-    { numRuns: RUNS / 3 },
+    { numRuns: RUNS / 3, limits: LIMITS },
   );
 });

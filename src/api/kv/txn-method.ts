@@ -143,6 +143,7 @@ export const MAX_TOTAL_TXN_OPS = 10_000;
  * Before decoding, a request is rejected if its compares and operations together exceed this
  * multiple of the limit on total operations. The factor exceeds 1 because `TxnCheck` counts only
  * the longest of the compare, success and failure lists.
+ * @fixed A lower multiple would reject valid requests.
  */
 const ELEMENTS_PER_OP = 4;
 /**

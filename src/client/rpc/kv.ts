@@ -33,7 +33,10 @@ import { KVPaths } from "../../wire/generated/paths/kv.ts";
 import type { CallOptions, Calls, StreamMethod, UnaryMethod } from "./call-engine.ts";
 import { serverStream, unaryMethod } from "./methods.ts";
 
-/** The default server limit on conditions or operations per transaction (`--max-txn-ops`). */
+/**
+ * The default server limit on conditions or operations per transaction (`--max-txn-ops`).
+ * @fixed It must match the server's default.
+ */
 export const MAX_TXN_OPS = 128;
 
 const range: UnaryMethod<RangeRequestInit, RangeResponse> = {

@@ -8,6 +8,7 @@ import type { S3Client, S3ServiceException } from "@aws-sdk/client-s3";
 
 /** OpenSSL's codes for a certificate chain that does not end at a trusted CA. */
 const UNTRUSTED_CA = /^UNABLE_TO_(GET_ISSUER|VERIFY_LEAF)|SELF_SIGNED_CERT/;
+/** @fixed An HTTP status code. */
 const TOO_MANY_REQUESTS = 429;
 
 /** The fields with which a request names its object, or the objects that it lists. */

@@ -21,6 +21,7 @@ import { S3Error } from "./s3-errors.ts";
 
 /**
  * The part size limits an upload's memory use. S3 allows 10,000 parts, so files can reach 80 GiB.
+ * @fixed S3 rejects parts below 5 MiB.
  */
 const PART_BYTES = 8 << 20;
 const CONCURRENT_PARTS = 2;

@@ -18,6 +18,7 @@ import type { ProcessMemory } from "../../server/admission/memory-admission.ts";
 import type { ProcessStats } from "../../server/health/resources.ts";
 
 const CLOCK_TICKS_PER_SECOND = 100;
+/** @fixed The kernel's page size. */
 const PAGE_BYTES = 4096;
 /** The unaccounted memory of a process that retains no garbage, with some margin. */
 const USUAL_UNACCOUNTED_BYTES = 32 << 20;

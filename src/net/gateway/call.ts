@@ -262,6 +262,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
 /**
  * Allowed ratio of JSON size to message size. JSON is larger because base64 adds a third, and a
  * \uXXXX escape takes 6 bytes.
+ * @fixed A lower ratio would reject valid requests.
  */
 const MAX_JSON_EXPANSION = 4;
 

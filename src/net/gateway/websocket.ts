@@ -17,7 +17,10 @@ import { DrainWatcher } from "../http1/exchange.ts";
 import { WRITE_STALL_MS } from "../limits.ts";
 import { errorJson, type GatewayOutput, MESSAGE_BEGIN, MESSAGE_END } from "./http-output.ts";
 
-/** Limits one JSON message to four times the largest request, as for HTTP bodies. */
+/**
+ * Limits one JSON message to four times the largest request, as for HTTP bodies.
+ * @atLeast 4096 An ordinary request must fit.
+ */
 const MAX_MESSAGE_BYTES: number = 8 * 1024 * 1024;
 /** Limits a message's fragments, because each has a fixed memory overhead. */
 const MAX_FRAGMENTS = 4096;

@@ -116,7 +116,9 @@ export interface CallLimits {
   readonly maxReceiveBytes?: number | undefined;
 }
 
+/** @fixed The default of etcd's client, on which applications rely. */
 const MAX_SEND_BYTES = 2 << 20;
+/** @fixed The default of etcd's client, on which applications rely. */
 const MAX_RECEIVE_BYTES = 2 ** 31 - 1;
 
 /** Splits the received bytes into messages. */

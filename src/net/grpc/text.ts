@@ -15,6 +15,7 @@ export const TIMEOUT_UNIT_MS: Readonly<Record<string, number>> = {
 };
 /** The protocol allows eight digits and a unit. */
 const MAX_TIMEOUT_CHARS = 9;
+/** @atLeast 128 Clients recognize etcd's errors by their full text. */
 const MAX_STATUS_MESSAGE_CHARS = 4096;
 
 /** Parses a "grpc-timeout" value into milliseconds. Returns -1 when it is malformed. */

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
+import { assertWithSmallLimits } from "../../../test/support/property.ts";
 import { HttpParseError, HttpReader } from "./http-reader.ts";
 
 /** Parses the packets and returns the hook calls. */
@@ -51,7 +52,7 @@ const messages = [
 
 test("parsing does not depend on packet boundaries", () => {
   const places = fc.array(fc.nat());
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(fc.array(fc.constantFrom(...messages)), places, (several, where) => {
       const text = several.join("");
       const expected = several.flatMap((one) => read([Buffer.from(one)]));
@@ -75,7 +76,7 @@ test("arbitrary input throws nothing but HttpParseError", () => {
     "\xff",
   );
   const heads = fc.constantFrom("", ...messages.map((one) => one.slice(0, -1)));
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(heads, fc.array(fragments), fc.array(fc.nat()), (head, rest, where) => {
       const text = head + rest.join("");
       assert.deepEqual(read(cut(text, where)), read([Buffer.from(text, "latin1")]));

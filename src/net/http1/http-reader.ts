@@ -14,9 +14,13 @@ import { UnreadBytes } from "../unread-bytes.ts";
 
 /**
  * Limits the head (the first line and the headers). This leaves room for many tokens and cookies.
+ * @atLeast 1024 An ordinary request must fit.
  */
 const MAX_HEAD_BYTES = 64 * 1024;
-/** Limits the number of headers, because each has a fixed memory overhead. */
+/**
+ * Limits the number of headers, because each has a fixed memory overhead.
+ * @atLeast 16 An ordinary request must fit.
+ */
 const MAX_HEADERS = 256;
 /** Limits a chunk-size line, including its extensions, and each trailer line. */
 const MAX_LINE_BYTES = 4096;

@@ -19,6 +19,7 @@ import {
   uint32,
 } from "../../../test/support/net/raw-client.ts";
 import { echo, sendBytes } from "../../../test/support/net/test-server.ts";
+import { assertWithSmallLimits } from "../../../test/support/property.ts";
 import { scaled } from "../../../test/support/scale.ts";
 import { silentLogger } from "../../base/log.ts";
 import { JobQueue } from "../../io/job-queue.ts";
@@ -164,7 +165,7 @@ const anything = fc.oneof(
 );
 
 test("no sequence of frames causes an exception or a leak", () => {
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(fc.array(anything, { maxLength: 40 }), fc.boolean(), (frames, isSlow) => {
       const harness = new Harness();
       harness.socket.writableLength = isSlow ? 2 << 20 : 0;
@@ -183,7 +184,7 @@ test("no sequence of frames causes an exception or a leak", () => {
 });
 
 test("no sequence of bytes causes an exception", () => {
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(fc.array(fc.uint8Array({ maxLength: 100 }), { maxLength: 10 }), (chunks) => {
       const harness = new Harness();
       harness.connection.receive(clientSettings);
@@ -214,15 +215,15 @@ function sampleInput(): Buffer {
 }
 
 test("responses do not depend on how the input is split", () => {
-  const whole = new Harness();
-  whole.connection.receive(sampleInput());
-  assert.equal(
-    whole.context.goAwayCounts.reduce((sum, count) => sum + count),
-    0,
-  );
-  assert.equal(whole.connection.streamCount, 0, "all calls are answered");
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(fc.array(fc.integer({ min: 1, max: 400 }), { maxLength: 50 }), (sizes) => {
+      const whole = new Harness();
+      whole.connection.receive(sampleInput());
+      assert.equal(
+        whole.context.goAwayCounts.reduce((sum, count) => sum + count),
+        0,
+      );
+      assert.equal(whole.connection.streamCount, 0, "all calls are answered");
       const harness = new Harness();
       const bytes = sampleInput();
       let at = 0;
@@ -232,6 +233,7 @@ test("responses do not depend on how the input is split", () => {
       }
       if (at < bytes.length) harness.connection.receive(bytes.subarray(at));
       assert.ok(harness.output.equals(whole.output));
+      whole.close();
       harness.close();
     }),
   );
@@ -316,7 +318,7 @@ test("responses of any size are framed correctly and never exceed the windows", 
     assert.ok(dataOf(harness.output).equals(expected));
     harness.close();
   });
-  fc.assert(property, { numRuns: 60 });
+  assertWithSmallLimits(property, { numRuns: 60 });
 });
 
 /** Returns the concatenated payloads of all DATA frames. */
@@ -527,7 +529,7 @@ const step: fc.Arbitrary<Step> = fc.oneof(
 );
 
 test("data stays within the windows, in order, and is sent completely in the end", () => {
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(fc.array(step, { maxLength: 60 }), (steps) => {
       const harness = new Harness();
       const ledger = new WindowTracker();

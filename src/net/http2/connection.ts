@@ -383,6 +383,7 @@ export class Http2Connection implements SenderOwner, OpenStreamsOwner, PingListe
 // Probing: the server pings after `keepaliveIntervalMs` without input. If the client stays silent
 // for another `keepaliveTimeoutMs`, the connection is considered dead.
 
+/** @fixed Clients rely on gRPC's keepalive policy. */
 const MAX_STRIKES = 2;
 const IDLE_MIN_TIME_MS = 7_200_000;
 

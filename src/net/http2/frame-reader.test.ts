@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
 import { frame } from "../../../test/support/net/raw-client.ts";
+import { assertWithSmallLimits } from "../../../test/support/property.ts";
 import { FrameReader } from "./frame-reader.ts";
 import { ConnectionError, ErrorCode } from "./frames.ts";
 
@@ -46,7 +47,7 @@ test("frames are the same wherever the input is split in two", () => {
 
 test("frames are the same if the input is split into single bytes or random chunks", () => {
   const expected = readWhole();
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(fc.array(fc.integer({ min: 1, max: 40 }), { maxLength: 60 }), (sizes) => {
       const { seen, reader: split } = reader();
       let at = 0;

@@ -73,9 +73,13 @@ export const SETTING_BYTES = 6;
 export const FRAME_HEADER_BYTES = 9;
 /** gRPC prefixes each message with a compression flag (1 byte) and its length (4 bytes). */
 export const MESSAGE_PREFIX_BYTES = 5;
-/** The default and minimum SETTINGS_MAX_FRAME_SIZE, which we use in both directions. */
+/**
+ * The default and minimum SETTINGS_MAX_FRAME_SIZE, which we use in both directions.
+ * @fixed RFC 9113 defines it.
+ */
 export const DEFAULT_MAX_FRAME_BYTES = 16_384;
 export const MAX_FRAME_PAYLOAD_BYTES = 0xff_ffff;
+/** @fixed RFC 9113 defines it. */
 export const DEFAULT_WINDOW_BYTES = 65_535;
 export const MAX_WINDOW_BYTES = 0x7fff_ffff;
 export const MAX_STREAM_ID = 0x7fff_ffff;

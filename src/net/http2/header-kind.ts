@@ -22,6 +22,7 @@ export const HeaderKind = {
 
 export type HeaderKind = (typeof HeaderKind)[keyof typeof HeaderKind];
 
+/** @fixed RFC 9113 defines the pseudo-headers. */
 export const PSEUDO_KIND_COUNT = 4;
 
 const kinds = new Map<string, HeaderKind>([

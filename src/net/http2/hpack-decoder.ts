@@ -18,6 +18,7 @@ export interface FieldSink {
 /**
  * The maximum number of continuation bytes in an integer. Integers are string lengths or table
  * indices, so only an attacker would send a longer encoding.
+ * @atLeast 2 The length of an ordinary header must fit.
  */
 const MAX_INTEGER_BYTES = 4;
 /** Up to this length, building a string in JavaScript is faster than calling into Node. */

@@ -42,6 +42,7 @@ const statusOkIndexingLiteral = literal(0x40, GRPC_STATUS, "0");
 
 /**
  * Upper bound on the encoded size of the gRPC headers or trailers, including table size updates.
+ * @fixed It follows from the encoding.
  */
 export const MAX_GRPC_BLOCK_BYTES = 48;
 

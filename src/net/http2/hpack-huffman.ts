@@ -19,8 +19,12 @@ export const CODE_LENGTHS: readonly number[] = Array.from(
 );
 const EOS = 256;
 const MAX_CODE_LENGTH = 30;
+/** @fixed It follows from the Huffman code of RFC 7541. */
 const NODE_SIZE = 256;
-/** An upper bound on the number of inner nodes in the tree. */
+/**
+ * An upper bound on the number of inner nodes in the tree.
+ * @fixed It follows from the Huffman code of RFC 7541.
+ */
 const MAX_NODE_COUNT = 16;
 
 /** Built lazily, because many etcdctl commands never receive a Huffman-coded string. */

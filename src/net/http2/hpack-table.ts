@@ -5,13 +5,16 @@ import { HeaderField } from "./headers.ts";
 
 /**
  * SETTINGS_HEADER_TABLE_SIZE in both directions: the protocol's default, which is enough for gRPC.
+ * @fixed RFC 7541 defines it.
  */
 export const MAX_TABLE_BYTES = 4096;
 /**
  * The number of entries in the ring buffer, which must be a power of two. The table never has more
  * than 128 entries, because each entry counts as at least 32 bytes.
+ * @fixed It follows from the table's size.
  */
 const RING_SIZE = 128;
+/** @fixed RFC 7541 defines it. */
 export const STATIC_ENTRIES = 61;
 
 /** Created lazily, to keep startup fast. */

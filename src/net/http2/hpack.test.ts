@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
 import { huffmanEncode } from "../../../test/support/net/huffman-encode.ts";
+import { assertWithSmallLimits } from "../../../test/support/property.ts";
 import { ConnectionError } from "./frames.ts";
 import type { HeaderField } from "./headers.ts";
 import { HpackDecoder } from "./hpack-decoder.ts";
@@ -140,7 +141,7 @@ test("a header list above the limit is truncated, and the table stays correct", 
 });
 
 test("for any bytes, the decoder succeeds or throws a ConnectionError", () => {
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(fc.array(fc.uint8Array({ maxLength: 60 }), { maxLength: 5 }), (blocks) => {
       const decoder = new HpackDecoder(MAX_LIST_BYTES);
       try {
@@ -156,7 +157,7 @@ test("for any bytes, the decoder succeeds or throws a ConnectionError", () => {
 test("blocks from a reference encoder that uses the dynamic table are decoded", () => {
   const name = fc.constantFrom("a", "bb", "content-type", ":path", "x-long-name-of-a-header");
   const field = fc.tuple(name, fc.string({ maxLength: 40, unit: "binary-ascii" }), fc.boolean());
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(fc.array(fc.array(field, { maxLength: 10 }), { maxLength: 30 }), (blocks) => {
       const decoder = new HpackDecoder(1 << 20);
       const encoder = new ReferenceEncoder();

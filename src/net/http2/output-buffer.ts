@@ -20,6 +20,7 @@ interface ByteSink {
  * only small control frames and stops reading. TCP then slows the client down, and responses that
  * are not written yet can still be canceled. The threshold is large enough to saturate a fast link
  * for one event-loop iteration.
+ * @atLeast 65_536 A socket emits "drain" only after it has exceeded its high-water mark.
  */
 export const MAX_SOCKET_BACKLOG_BYTES: number = 1024 * 1024;
 

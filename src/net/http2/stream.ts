@@ -172,6 +172,7 @@ export class Http2Stream implements TableEntry {
 // requests survived young-generation garbage collections.
 
 const MIN_SLOTS = 16;
+/** @fixed A parameter of the hash function. */
 const LOW_BITS = 16;
 const SECRET = Math.floor(Math.random() * 2 ** 31) | 1;
 

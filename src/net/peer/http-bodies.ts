@@ -8,7 +8,10 @@ import type { Http1Exchange } from "../http1/connection.ts";
 import { type HttpExchange, sendPlainError } from "../http1/exchange.ts";
 import { UnreadBytes } from "../unread-bytes.ts";
 
-/** etcd's limit for requests with a body (leases, hashes). */
+/**
+ * etcd's limit for requests with a body (leases, hashes).
+ * @fixed Peers rely on it when they size their requests.
+ */
 export const MAX_PEER_REQUEST_BYTES: number = 64 * 1024;
 /** Limits the time for one body to arrive; the same value as in etcd. */
 const BODY_TIMEOUT_MS = 300_000;

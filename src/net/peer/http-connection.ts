@@ -18,7 +18,10 @@ import { UnreadBytes } from "../unread-bytes.ts";
 import { type DialOptions, dial, type PeerAddress } from "./dial.ts";
 import { peerErrorOf } from "./network-error.ts";
 
-/** Large enough for a member list and similar responses. */
+/**
+ * Large enough for a member list and similar responses.
+ * @fixed Peers rely on it when they size their responses.
+ */
 const MAX_RESPONSE_BYTES = 16 * 1024 * 1024;
 const RESPONSE_FIRST_BYTE = "H".charCodeAt(0);
 /** A path or a header value may come from a client, and must not be able to end its line. */

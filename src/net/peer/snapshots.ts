@@ -208,7 +208,10 @@ export class SnapshotUpload {
 // Input is coalesced into larger chunks, because most of a write's cost is the fixed handoff to the
 // thread pool. Each chunk has its own buffer, because the next one fills while it is being written.
 
-/** etcd's snapshotLimitByte. It applies only to the MsgSnap, which includes the member list. */
+/**
+ * etcd's snapshotLimitByte. It applies only to the MsgSnap, which includes the member list.
+ * @atLeast 16_384 An ordinary member list must fit.
+ */
 const MAX_ENVELOPE_BYTES = 64 * 1024 * 1024;
 /** Size of the chunks written to the sink. */
 const WRITE_CHUNK_BYTES = 512 * 1024;

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
+import { assertWithSmallLimits } from "../../../test/support/property.ts";
 import {
   decodeMessage,
   type Entry,
@@ -142,7 +143,7 @@ function plain(one: Message): Message {
 const cuts = fc.array(fc.nat(40), { maxLength: 60 });
 
 test("our encoding of a message decodes to the same message", () => {
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(message, (one) => {
       assert.deepEqual(plain(decodeMessage(encodeRaftMessage(one))), plain(one));
     }),
@@ -150,7 +151,7 @@ test("our encoding of a message decodes to the same message", () => {
 });
 
 test("the message stream delivers the same messages, however it is split", () => {
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(fc.array(message, { maxLength: 8 }), cuts, (messages, where) => {
       const output = new CollectingOutput();
       const encoder = new MessageEncoder();
@@ -162,7 +163,7 @@ test("the message stream delivers the same messages, however it is split", () =>
 });
 
 test("the msgapp stream delivers the same appends, however it is split", () => {
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(appends, cuts, (messages, where) => {
       const output = new CollectingOutput();
       const encoder = new MsgAppEncoder();

@@ -73,7 +73,10 @@ export interface StreamDecoder {
   next(): Message | undefined;
 }
 
-/** etcd's readBytesLimit. A message must fit in memory. */
+/**
+ * etcd's readBytesLimit. A message must fit in memory.
+ * @fixed Peers rely on it when they size their messages.
+ */
 export const MAX_FRAME_BYTES: number = 512 * 1024 * 1024;
 
 // The stream "message": any message, preceded by its length.

@@ -440,6 +440,7 @@ const METHODS: ReadonlySet<string> = new Set([
   "CONNECT",
   "TRACE",
 ]);
+/** @fixed The length of the longest HTTP method. */
 const MAX_METHOD_CHARS = 7;
 
 /**

@@ -13,7 +13,10 @@ import { nodeTls } from "../lazy-node.ts";
 import { subjectCommonName } from "../remote-address.ts";
 import type { TlsOptions } from "./options.ts";
 
-/** Maximum chain length, the same as OpenSSL's. */
+/**
+ * Maximum chain length, the same as OpenSSL's.
+ * @atLeast 4 An ordinary chain must fit.
+ */
 const MAX_CHAIN_LENGTH = 100;
 /** Maximum number of names in an error message, as in Go. */
 const MAX_NAMES_IN_ERROR = 100;

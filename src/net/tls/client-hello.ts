@@ -19,6 +19,7 @@ const MESSAGE_HEADER_BYTES = 4;
 /**
  * The maximum size of a ClientHello, including its record headers. Even a large ClientHello, with a
  * post-quantum key share and many extensions, is only 2 KiB.
+ * @atLeast 4096 An ordinary ClientHello must fit.
  */
 const MAX_HELLO_BYTES: number = 32 * 1024;
 

@@ -11,7 +11,6 @@
 // - watch delivery has fallen behind (watch-scheduler.ts limits how long).
 
 import type { Backend } from "../../storage/backend.ts";
-import type { MemberOptions } from "../options.ts";
 import type { Proposals } from "../replication/proposals.ts";
 import type { WatchScheduler } from "../watch-scheduler.ts";
 
@@ -24,7 +23,6 @@ const SMALL_WRITE_BYTES = 2048;
 const WINDOW_BYTES = 8 << 20;
 
 interface BulkWindowDeps {
-  readonly options: Pick<MemberOptions, "bulkWindowBytes">;
   readonly proposals: Pick<Proposals, "proposedBytes">;
   readonly backend: Pick<Backend, "isNearlyOverloaded">;
   readonly watchScheduler: Pick<WatchScheduler, "holdsBulkWrites">;
@@ -32,21 +30,19 @@ interface BulkWindowDeps {
 
 export class BulkWindow {
   readonly #deps: BulkWindowDeps;
-  readonly #windowBytes: number;
 
   constructor(deps: BulkWindowDeps) {
     this.#deps = deps;
-    this.#windowBytes = deps.options.bulkWindowBytes ?? WINDOW_BYTES;
   }
 
   isBulk(entryBytes: number): boolean {
-    return entryBytes > SMALL_WRITE_BYTES || entryBytes > this.#windowBytes;
+    return entryBytes > SMALL_WRITE_BYTES;
   }
 
   /** Reports whether a bulk write may be proposed. The write may overfill the window. */
   isOpen(): boolean {
     const { proposals, backend, watchScheduler } = this.#deps;
-    if (proposals.proposedBytes >= this.#windowBytes || backend.isNearlyOverloaded) return false;
+    if (proposals.proposedBytes >= WINDOW_BYTES || backend.isNearlyOverloaded) return false;
     return !watchScheduler.holdsBulkWrites();
   }
 }

@@ -42,6 +42,7 @@ type CallCredentials = Pick<Caller, "metadata" | "transport"> & {
 };
 
 const LETTERS = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
+/** @fixed Part of etcd's token format. */
 const TOKEN_LENGTH = 16;
 const BEARER = "Bearer ";
 /**

@@ -34,12 +34,18 @@ const MAX_QUEUED_JOBS = 100;
 const MAX_COALESCED_CHECKS = 500;
 /** Maximum number of cached passwords. There is one 32-byte hash per user. */
 const MAX_CACHED_PASSWORDS = 10_000;
-/** Maximum length of a new password: bcrypt ignores all further bytes. */
+/**
+ * Maximum length of a new password: bcrypt ignores all further bytes.
+ * @fixed bcrypt defines it.
+ */
 export const MAX_PASSWORD_BYTES = 72;
 
 const passwordTooLong = new RpcError(Code.Unknown, "bcrypt: password length exceeds 72 bytes");
 
-/** Length of "$2a$", the cost and "$": a bcrypt hash without its salt and digest. */
+/**
+ * Length of "$2a$", the cost and "$": a bcrypt hash without its salt and digest.
+ * @fixed bcrypt defines it.
+ */
 const HASH_PREFIX_LENGTH = 7;
 /** A salt and digest that match no known password. */
 const DUMMY_SALT_AND_DIGEST = "abcdefghijklmnopqrstuuabcdefghijklmnopqrstuvwxyz01234";

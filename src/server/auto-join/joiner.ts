@@ -61,6 +61,7 @@ assert(2 * JOIN_PERIOD_MS < BOOTSTRAP_DELAY_MS, "one lost announcement lets a se
 /**
  * Announcements add no more peers once this many are known. Clusters rarely have more than seven
  * members.
+ * @atLeast 8 An ordinary cluster must fit.
  */
 const MAX_PEERS = 32;
 

@@ -35,7 +35,10 @@ import {
 export const JOIN_PREFIX = "/quorate/join/";
 /** Allows for a DNS lookup and a TLS handshake between regions. */
 export const PROBE_TIMEOUT_MS = 2000;
-/** Limits an encoded list of members. A member needs a few hundred bytes. */
+/**
+ * Limits an encoded list of members. A member needs a few hundred bytes.
+ * @atLeast 2048 An ordinary cluster must fit.
+ */
 const MAX_MEMBERS_BYTES = 16 * 1024;
 /** Limits how long a request can keep a member busy with probes. Members rarely have two URLs. */
 const MAX_PEER_URLS = 8;

@@ -5,6 +5,8 @@ import { test } from "node:test";
 import { CONTINUOUS_BACKUP, SimBucket } from "../../../test/simulation/features/archive.ts";
 import { TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { SimWorld } from "../../../test/simulation/world.ts";
+import type { LimitValues } from "../../../test/support/limits.ts";
+import { overrideLimits } from "../../../test/support/override-limits.ts";
 import { runTask } from "../../../test/support/run-task.ts";
 import { type ArchiveSource, readCatalog, recoverableRanges } from "./archive-catalog.ts";
 import { directoriesAfter, pruneSegments } from "./archive-directory.ts";
@@ -18,11 +20,12 @@ const START_MS = Date.UTC(2026, 0, 1);
 const EMPTY = new Uint8Array(0);
 
 /** Returns a single member whose newest full backup has its only key. */
-function startMember(limits: { maxBatchSegments: number; maxDirectoryFiles?: number }) {
+function startMember(limits: LimitValues) {
+  overrideLimits(limits);
   const cluster = TestCluster.started({
     size: 1,
     archive: true,
-    options: { backup: { ...CONTINUOUS_BACKUP, ...limits } },
+    options: { backup: CONTINUOUS_BACKUP },
   });
   writeSegments(cluster, 4);
   return cluster;
@@ -54,7 +57,7 @@ async function assertVerified(
 }
 
 test("small segments are merged, and every revision and time can still be restored", async () => {
-  const cluster = startMember({ maxBatchSegments: 10, maxDirectoryFiles: 14 });
+  const cluster = startMember({ MAX_BATCH_SEGMENTS: 10, MAX_DIRECTORY_FILES: 14 });
   const times = writeSegments(cluster, 80);
   cluster.archive.awaitArchived();
   const paths = segmentPaths(cluster);
@@ -69,14 +72,15 @@ test("small segments are merged, and every revision and time can still be restor
 });
 
 test("an idle member's empty segments are merged too", () => {
-  const backup = { ...CONTINUOUS_BACKUP, checkIntervalMs: 10_000, maxBatchSegments: 8 };
+  overrideLimits({ MAX_BATCH_SEGMENTS: 8 });
+  const backup = { ...CONTINUOUS_BACKUP, checkIntervalMs: 10_000 };
   const cluster = TestCluster.started({ size: 1, archive: true, options: { backup } });
   cluster.world.runFor(160_000);
   assert.ok(cluster.archive.bucket.requestCounts.put > 20 && segmentPaths(cluster).length < 12);
 });
 
 test("a merged segment has at most 2 MiB", async () => {
-  const cluster = startMember({ maxBatchSegments: 100 });
+  const cluster = startMember({ MAX_BATCH_SEGMENTS: 100 });
   writeSegments(cluster, 8, "v".repeat(600 << 10));
   cluster.archive.awaitArchived();
   const sizes = segmentPaths(cluster).map((path) => cluster.archive.bucket.files.get(path)!.length);
@@ -87,7 +91,7 @@ test("a merged segment has at most 2 MiB", async () => {
 for (const request of ["put", "remove"] as const) {
   for (const fault of ["crash", "down", "lossy"] as const) {
     test(`no revision is lost if a merge's ${request} meets the fault "${fault}"`, async () => {
-      const cluster = startMember({ maxBatchSegments: 8 });
+      const cluster = startMember({ MAX_BATCH_SEGMENTS: 8 });
       const { bucket } = cluster.archive;
       const uploads = cluster.member(1).archiver!.uploadedBytes;
       let [lastPuts, lastBytes, lastUploadMs] = [bucket.requestCounts.put, uploads.value, 0];
@@ -119,7 +123,7 @@ for (const request of ["put", "remove"] as const) {
 
 test("a restore and a verification survive a merge of the files that they have listed", async () => {
   for (const operation of ["restore", "verify"]) {
-    const cluster = startMember({ maxBatchSegments: 20 });
+    const cluster = startMember({ MAX_BATCH_SEGMENTS: 20 });
     writeSegments(cluster, 12);
     cluster.archive.awaitArchived();
     const { bucket } = cluster.archive;
@@ -149,7 +153,7 @@ test("a restore and a verification survive a merge of the files that they have l
 
 test("a fork is found although both histories have been merged", async () => {
   // With the same seed, the second cluster is like a copy of the first one's data directory.
-  const [cluster, copy] = [1, 2].map(() => startMember({ maxBatchSegments: 8 }));
+  const [cluster, copy] = [1, 2].map(() => startMember({ MAX_BATCH_SEGMENTS: 8 }));
   writeSegments(cluster!, 5, "old");
   copy!.kill(1);
   copy!.start(1);
@@ -221,7 +225,8 @@ test("listing a year takes at most twice the requests and segment names of one d
 });
 
 test("a restore lists only the directories between its full backup and its target", async () => {
-  const backup = { ...CONTINUOUS_BACKUP, intervalMs: 20_000, maxDirectoryFiles: 2 };
+  overrideLimits({ MAX_DIRECTORY_FILES: 2 });
+  const backup = { ...CONTINUOUS_BACKUP, intervalMs: 20_000 };
   const cluster = TestCluster.started({ size: 1, archive: true, options: { backup } });
   const times = writeSegments(cluster, 80);
   for (const target of [undefined, { revision: 40 }, { unixMs: times[40]! }]) {

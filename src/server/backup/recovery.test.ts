@@ -8,6 +8,7 @@ import {
   runRecover,
 } from "../../../test/simulation/restoring.ts";
 import { TestCluster } from "../../../test/simulation/test-cluster.ts";
+import { overrideLimits } from "../../../test/support/override-limits.ts";
 import { MAX_STEPS_PER_SLICE } from "../../io/job-queue.ts";
 import { attempt, sleep, TaskScope } from "../../io/task.ts";
 import type { Backend } from "../../storage/backend.ts";
@@ -143,10 +144,11 @@ test("a full backup under another backup's name is rejected", async () => {
 
 test("a replayed database does not refer to the member's index checkpoint", async () => {
   const backup = { ...CONTINUOUS_BACKUP, intervalMs: 3000 };
+  overrideLimits({ MAX_STARTUP_READ_BYTES: 1 });
   const cluster = TestCluster.started({
     size: 1,
     archive: true,
-    options: { backup, maxStartupReadBytes: 1 },
+    options: { backup },
   });
   cluster.world.runFor(15_000);
   assert.notEqual(cluster.leader!.backend.checkpointId, 0);
@@ -362,10 +364,11 @@ test("a segment that was queued before a backward clock step reports its true ag
 });
 
 test("a hanging destination degrades the status, bounds the queue, and delays no write", async () => {
+  overrideLimits({ MAX_ARCHIVE_QUEUE_BYTES: 2000 });
   const cluster = TestCluster.started({
     size: 1,
     archive: true,
-    options: { archiveQueueBytes: 2000, snapshotCount: 10 },
+    options: { snapshotCount: 10 },
   });
   const member = cluster.member(1);
   cluster.archive.bucket.status = "hanging";
@@ -399,10 +402,10 @@ test("a hanging destination degrades the status, bounds the queue, and delays no
 });
 
 test("a healthy destination is not blamed for the wait for a full backup", () => {
+  overrideLimits({ MAX_ARCHIVE_QUEUE_BYTES: 200 });
   const cluster = TestCluster.started({
     size: 1,
     archive: true,
-    options: { archiveQueueBytes: 200 },
   });
   const archiver = cluster.member(1).archiver!;
   cluster.archive.bucket.status = "down";
@@ -502,10 +505,11 @@ test("the end of a timeline is in doubt if an earlier backup has a higher revisi
 
 test("full backups after gaps do not displace the scheduled ones", async () => {
   const backup = { ...CONTINUOUS_BACKUP, keepCount: 2 };
+  overrideLimits({ MAX_ARCHIVE_QUEUE_BYTES: 200 });
   const cluster = TestCluster.started({
     size: 1,
     archive: true,
-    options: { backup, archiveQueueBytes: 200 },
+    options: { backup },
   });
   writeRound(cluster);
   for (let gap = 0; gap < 3; gap++) {
@@ -635,7 +639,8 @@ for (const [what, pattern] of [
 }
 
 test("the search for missing segments continues across directories, and starts over", () => {
-  const backup = { ...CONTINUOUS_BACKUP, maxDirectoryFiles: 1 };
+  overrideLimits({ MAX_DIRECTORY_FILES: 1 });
+  const backup = CONTINUOUS_BACKUP;
   const cluster = TestCluster.started({ size: 1, archive: true, options: { backup } });
   const { files } = cluster.archive.bucket;
   writeRound(cluster);

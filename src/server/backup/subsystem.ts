@@ -57,8 +57,7 @@ export function createBackup(deps: BackupSubsystemDeps, host: BackupHost): Backu
         options,
         mvcc: state.mvcc,
         store: store(),
-        maxQueueBytes:
-          deps.options.archiveQueueBytes ?? scaleToMemory(deps.options, MAX_ARCHIVE_QUEUE_BYTES),
+        maxQueueBytes: scaleToMemory(deps.options, MAX_ARCHIVE_QUEUE_BYTES),
         source,
         reserve,
         fullBackups: () => backups,

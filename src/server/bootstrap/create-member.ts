@@ -191,7 +191,6 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     // The watcher's client is likely to resume at this revision, so delay its compaction.
     onUnsyncedRemoved: (nextRevision) => maintenance.scheduler.recordRead(nextRevision),
   });
-  Object.assign(watch.limits, options.watchLimits);
   const watchScheduler: WatchScheduler = new WatchScheduler({
     ...core,
     random: random.fork("watch"),

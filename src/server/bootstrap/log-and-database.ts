@@ -177,8 +177,7 @@ export type BackendOptionName =
   | "backendBatchIntervalMs"
   | "backendSmallBatchIntervalMs"
   | "backendBatchLimit"
-  | "memoryBytes"
-  | "maxStartupReadBytes";
+  | "memoryBytes";
 
 /**
  * Returns a generator that opens the backend in short steps.
@@ -206,7 +205,7 @@ export function openBackendSteps(deps: {
     smallBatchIntervalMs: options.backendSmallBatchIntervalMs,
     batchLimit: options.backendBatchLimit,
     overloadBytes: scaleToMemory(options, OVERLOAD_BYTES),
-    backgroundScanMinBytes: options.maxStartupReadBytes ?? MAX_STARTUP_READ_BYTES,
+    backgroundScanMinBytes: MAX_STARTUP_READ_BYTES,
     // If a threshold for defragmenting at startup is set, wait for the whole scan, because the
     // decision depends on the number of free pages.
     freelistScanWaitMs:

@@ -66,7 +66,10 @@ const PROBE_INTERVAL_MS = 200;
 const PROBE_TIMEOUT_MS = 2000;
 const WARNING_INTERVAL_MS = 60_000;
 const TOKENS_HEADER = "quorate-incarnation-tokens";
-/** A member collects one token per restored member. Clusters rarely have more than seven. */
+/**
+ * A member collects one token per restored member. Clusters rarely have more than seven.
+ * @atLeast 8 An ordinary cluster must fit.
+ */
 const MAX_TOKENS = 32;
 const TOKEN_BYTES = 16;
 const TOKEN_PATTERN = /^[0-9a-f]{32}$/;

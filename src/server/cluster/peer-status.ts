@@ -22,7 +22,10 @@ const NEEDED_WAL_INDEX_TTL_MS = 60_000;
 export const STATUS_TIMEOUT_MS = 1000;
 /** No caller waits for the periodic poll, so it allows for a slow network or a starved peer. */
 const PERIODIC_TIMEOUT_MS = 5000;
-/** A report normally has about a kilobyte. This limit bounds the time to decode one. */
+/**
+ * A report normally has about a kilobyte. This limit bounds the time to decode one.
+ * @atLeast 16_384 An ordinary report must fit.
+ */
 const MAX_REPORT_BYTES = 1 << 20;
 /** The longest time between two periodic reports of a peer that responds. */
 export const MAX_REPORT_GAP_MS: number = POLL_INTERVAL_MS + 2 * PERIODIC_TIMEOUT_MS;

@@ -31,7 +31,10 @@ import type { EventLog } from "../usage/event-log.ts";
 import type { UsageMonitor } from "../usage/usage-monitor.ts";
 
 const PEER_TIMEOUT_MS = 2000;
-/** Every report has a bounded number of rows, which take far less than this. */
+/**
+ * Every report has a bounded number of rows, which take far less than this.
+ * @atLeast 65_536 An ordinary report must fit.
+ */
 const MAX_REPORT_BYTES = 4 << 20;
 
 const REPORTS = ["hour", "day", "events", "activity"] as const;

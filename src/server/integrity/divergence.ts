@@ -22,7 +22,10 @@ import type { Logger } from "../../base/log.ts";
 import { quorumOf } from "../../raft/quorum.ts";
 import { idText, type Members } from "../../state/members.ts";
 
-/** A single voter must not outvote a learner, because one against one is no evidence. */
+/**
+ * A single voter must not outvote a learner, because one against one is no evidence.
+ * @fixed A lower number could quarantine an intact member.
+ */
 const MIN_WITNESSES = 2;
 
 /** The members' digests at one position of the log. Equal data produces equal strings. */

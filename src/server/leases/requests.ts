@@ -38,6 +38,7 @@ const APPLY_TIMEOUT_TEXT = "waiting for node to catch up its applied index has t
  * length prefix.
  */
 const RESPONSE_TAG = (1 << 3) | 2;
+/** @fixed The size of a protobuf tag and length. */
 const MAX_WRAPPER_BYTES = 6;
 
 type Body = Uint8Array | undefined;

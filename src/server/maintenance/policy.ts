@@ -89,7 +89,10 @@ const FILE_WATERMARK = 0.85;
 const MIN_NEAR_QUOTA_GAIN = 0.05;
 /** Disarm NOSPACE when less than this fraction of the quota is in use. */
 export const DISARM_WATERMARK = 0.9;
-/** The quota to assume for the watermarks when none is set: etcd's default. */
+/**
+ * The quota to assume for the watermarks when none is set: etcd's default.
+ * @fixed Tests set the quota with its flag.
+ */
 const QUOTA_ASSUMED_BYTES: number = 2 * 1024 ** 3;
 /** Bytes that a record takes in a page besides its key and value. */
 const RECORD_OVERHEAD_BYTES = 16;

@@ -3,6 +3,7 @@ import { describe, it, test } from "node:test";
 import fc from "fast-check";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
+import { assertWithSmallLimits } from "../../../test/support/property.ts";
 import { silentLogger } from "../../base/log.ts";
 import { Errors } from "../../wire/errors.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
@@ -85,7 +86,7 @@ describe("WaiterRing", () => {
       fc.record({ kind: fc.constant("add" as const), gap: fc.integer({ min: 1, max: 700 }) }),
       fc.record({ kind: fc.constant("take" as const), at: fc.nat() }),
     );
-    fc.assert(
+    assertWithSmallLimits(
       fc.property(fc.array(step, { maxLength: 200 }), fc.boolean(), (steps, startsAtLargeId) => {
         const ring = new WaiterRing<object>();
         const model = new Map<number, object>();

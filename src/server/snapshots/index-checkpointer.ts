@@ -80,7 +80,6 @@ interface IndexCheckpointerDeps {
   readonly backend: Backend;
   readonly dataDir: DataDir;
   readonly diskStall: { readonly isSuspected: boolean };
-  readonly options: { readonly maxStartupReadBytes?: number | undefined };
   /**
    * The size of the records that were read at startup because the checkpoint did not cover them.
    */
@@ -138,7 +137,7 @@ export class IndexCheckpointer {
       yield* sleep(clock, INTERVAL_MS);
       if (this.#deps.diskStall.isSuspected) continue;
       const hasPaused = clock.monotonicMs() - this.#endedAtMs >= PAUSE_FACTOR * this.#tookMs;
-      const isDue = this.#uncheckpointedBytes >= this.#thresholdBytes || this.#journalFill > 1;
+      const isDue = this.#uncheckpointedBytes >= MAX_STARTUP_READ_BYTES || this.#journalFill > 1;
       if (isDue && hasPaused && !this.#isSaving) yield* this.#save();
       yield* this.#trimJournal();
     }
@@ -148,7 +147,7 @@ export class IndexCheckpointer {
   get #journalFill(): number {
     const { index, tombstoneJournal } = this.#deps.state.mvcc;
     const limitBytes =
-      this.#thresholdBytes / JOURNAL_THRESHOLD_DIVISOR + JOURNAL_BYTES_PER_KEY * index.keyCount;
+      MAX_STARTUP_READ_BYTES / JOURNAL_THRESHOLD_DIVISOR + JOURNAL_BYTES_PER_KEY * index.keyCount;
     return tombstoneJournal.sizeBytes / limitBytes;
   }
 
@@ -176,14 +175,14 @@ export class IndexCheckpointer {
     // A checkpoint that shutdown could not cancel is stuck on the disk.
     if (this.#isSaving) return;
     this.#isShuttingDown = true;
-    yield* this.#saveIfAboveThreshold(this.#thresholdBytes / ON_DEMAND_THRESHOLD_DIVISOR);
+    yield* this.#saveIfAboveThreshold(MAX_STARTUP_READ_BYTES / ON_DEMAND_THRESHOLD_DIVISOR);
   }
 
   /** Writes a checkpoint if that is faster than having a follower read the records. */
   saveForFollower(): Task {
     const { keyCount } = this.#deps.state.mvcc.index;
     return this.#saveIfAboveThreshold(
-      this.#thresholdBytes / ON_DEMAND_THRESHOLD_DIVISOR + READ_BYTES_PER_KEY * keyCount,
+      MAX_STARTUP_READ_BYTES / ON_DEMAND_THRESHOLD_DIVISOR + READ_BYTES_PER_KEY * keyCount,
     );
   }
 
@@ -201,10 +200,6 @@ export class IndexCheckpointer {
   get #uncheckpointedBytes(): number {
     const { checkpointId, sizeInUseBytes, writtenBytes } = this.#deps.backend;
     return checkpointId === 0 ? sizeInUseBytes : writtenBytes - this.#writtenBytesAtCheckpoint;
-  }
-
-  get #thresholdBytes(): number {
-    return this.#deps.options.maxStartupReadBytes ?? MAX_STARTUP_READ_BYTES;
   }
 
   /** Writes and adopts a checkpoint. A failure is only logged. */

@@ -56,8 +56,6 @@ const PURGE_INTERVAL_MS = 30_000;
 interface LogSnapshotOptions {
   readonly snapshotCount: number;
   readonly snapshotCatchupEntries: number;
-  readonly snapshotBytes?: number | undefined;
-  readonly catchupBytes?: number | undefined;
   readonly maxSnapshots: number;
   readonly maxWals: number;
 }
@@ -158,7 +156,7 @@ export class LogSnapshots {
     const count = index - this.#diskSnapshotIndex;
     if (count > options.snapshotCount) return true;
     const sizeBytes = wal.sizeBytes - this.#walBytesAtSnapshot;
-    return count > 0 && sizeBytes > (options.snapshotBytes ?? SNAPSHOT_BYTES);
+    return count > 0 && sizeBytes > SNAPSHOT_BYTES;
   }
 
   #compactMemory(index: number): void {
@@ -171,9 +169,8 @@ export class LogSnapshots {
     // snapshot.
     const hasFollowers = confState.voters.length + confState.learners.length > 1;
     const catchupIndex = index - options.snapshotCatchupEntries;
-    const catchupBytes = options.catchupBytes ?? MAX_CATCHUP_BYTES;
     const compactIndex = hasFollowers
-      ? raft.compactIndexForSize(catchupIndex, index, catchupBytes)
+      ? raft.compactIndexForSize(catchupIndex, index, MAX_CATCHUP_BYTES)
       : index;
     if (compactIndex > 1) raft.compact(compactIndex);
   }

@@ -139,7 +139,7 @@ export class WalCatchUp implements CompactedLog {
     if (!fitsQuota && (!hasAutoMaintenance || runsEtcd(id))) return false;
     // After a long absence, the follower's file may be larger than this one. That is harmless only
     // if its quota counts live data.
-    const isLarge = backend.sizeBytes >= (options.largeDatabaseBytes ?? LARGE_DATABASE_BYTES);
+    const isLarge = backend.sizeBytes >= LARGE_DATABASE_BYTES;
     if (isLarge && fitsQuota && hasAutoMaintenance && !hasEtcdPeer()) return true;
     return raft.commit - next < options.snapshotCatchupEntries && next > raft.compactedTerms.first;
   }

@@ -22,6 +22,7 @@ import {
   encodeClusterEvent,
 } from "../../wire/generated/messages/quorate.ts";
 
+/** @fixed Part of the file format. */
 const SLOT_BYTES = 1024;
 const LENGTH_OFFSET = 4;
 const SERIAL_OFFSET = 6;

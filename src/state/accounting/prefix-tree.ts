@@ -15,7 +15,10 @@ import { Heap } from "../../base/heap.ts";
 import { latin1, writeLatin1 } from "../../base/latin1.ts";
 import { pushAll } from "../../base/lists.ts";
 
-/** Keeps the tree at about 0.5 MB (100 bytes plus a name per node), and node IDs within 16 bits. */
+/**
+ * Keeps the tree at about 0.5 MB (100 bytes plus a name per node), and node IDs within 16 bits.
+ * @atLeast 64 Pruning must free enough nodes for a key of `MAX_DEPTH` directories.
+ */
 export const MAX_PREFIX_NODES = 4096;
 /** Deeper directories are counted at this depth. */
 const MAX_DEPTH = 12;
@@ -40,6 +43,7 @@ export const Column = {
   LeasedCreates: 9,
   LockCreates: 10,
 } as const;
+/** @fixed The number of values in `Column`. */
 export const COLUMN_COUNT = 11;
 export const ROOT = 0;
 

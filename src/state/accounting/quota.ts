@@ -5,6 +5,7 @@
 import { PutView, viewPut } from "../../wire/kv-requests.ts";
 import { OpField, TxnCursor, TxnPart } from "../../wire/txn-cursor.ts";
 
+/** @fixed Tests set the quota with its flag. */
 export const DEFAULT_QUOTA_BYTES: number = 2 * 1024 ** 3;
 
 /** etcd's leaseOverhead. */

@@ -61,7 +61,10 @@ export interface AuthStoreListener {
   loggedIn(name: string, token: string): void;
 }
 
-/** Names are bbolt keys, and exceeding bbolt's key size limit would crash an etcd member. */
+/**
+ * Names are bbolt keys, and exceeding bbolt's key size limit would crash an etcd member.
+ * @fixed It affects the result of apply.
+ */
 const MAX_NAME_BYTES = 32_768;
 
 /** The cost of visiting one user, or one of a user's roles, when a role is deleted. */

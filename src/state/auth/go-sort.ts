@@ -4,17 +4,23 @@
 // Quorate and etcd members must therefore break ties identically. `Array.sort` would match Go only
 // for up to 12 items, for which Go uses a stable insertion sort.
 
+/** @fixed Equal elements must end up in the same order as in Go. */
 const MAX_INSERTION_SORT = 12;
 /**
  * Ranges shorter than this length skip partial insertion sort, and choose their pivot as a median
  * of three instead of a ninther (the median of three such medians).
+ * @fixed Equal elements must end up in the same order as in Go.
  */
 const MIN_LONG_RANGE_LENGTH = 50;
-/** The number of out-of-order pairs that partial insertion sort fixes before it gives up. */
+/**
+ * The number of out-of-order pairs that partial insertion sort fixes before it gives up.
+ * @fixed Equal elements must end up in the same order as in Go.
+ */
 const MAX_SHIFTS = 5;
 /**
  * The number of comparisons in a ninther. If all of them find an out-of-order pair (an inversion),
  * the range is probably in descending order.
+ * @fixed Equal elements must end up in the same order as in Go.
  */
 const MAX_INVERSIONS = 12;
 

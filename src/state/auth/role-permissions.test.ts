@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
+import { assertWithSmallLimits } from "../../../test/support/property.ts";
 import { type Permission, PermissionType } from "../../wire/generated/messages/auth.ts";
 import { PermissionTree } from "./permission-tree.ts";
 import {
@@ -57,7 +58,7 @@ for (const [kind, granted] of Object.entries({ wellFormed, any: permission })) {
         }
       }
     });
-    fc.assert(property, { numRuns: 500 });
+    assertWithSmallLimits(property, { numRuns: 500 });
   });
 }
 

@@ -16,11 +16,12 @@
 
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import { copyRange } from "../../wire/protobuf/writer.ts";
+import { BLOCK_BITS, BLOCK_MASK, BLOCK_SLOTS } from "./slot-blocks.ts";
 
-const BLOCK_BITS = 13;
-const BLOCK_SLOTS = 1 << BLOCK_BITS;
-const BLOCK_MASK = BLOCK_SLOTS - 1;
-/** Large enough for the longest base key. */
+/**
+ * Large enough for the longest base key.
+ * @fixed Part of the layout of a block.
+ */
 const INITIAL_BYTES = 256;
 /**
  * Longer keys are stored as strings, so that a block stays small enough to copy without stalling
@@ -29,6 +30,7 @@ const INITIAL_BYTES = 256;
 const MAX_INLINE_KEY_BYTES = 1000;
 /** Stored in place of a suffix length to mark a key that is stored as a string. */
 const LONG_KEY_MARKER = 0xffff;
+/** @fixed Part of the layout of a block. */
 const SHARED_BITS = 8;
 const MAX_SHARED_BYTES = (1 << SHARED_BITS) - 1;
 

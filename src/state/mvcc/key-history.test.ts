@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
+import { assertWithSmallLimits } from "../../../test/support/property.ts";
 import { KeyHistory } from "./key-history.ts";
 
 // Reference model of etcd's keyIndex: a list of generations, each a list of revisions. Every
@@ -86,7 +87,7 @@ const step = fc.record({
 });
 
 test("KeyHistory matches the reference model under puts, deletes and compactions", () => {
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(fc.array(step, { maxLength: 40 }), (steps) => {
       const history = new KeyHistory();
       history.ensureRow(0);

@@ -31,10 +31,8 @@
 // Results are returned in the `found*` fields to avoid allocating.
 
 import { assert } from "../../base/assert.ts";
+import { BLOCK_BITS, BLOCK_MASK, BLOCK_SLOTS } from "./slot-blocks.ts";
 
-const ROW_BITS = 13;
-const SEGMENT_ROWS = 1 << ROW_BITS;
-const ROW_MASK = SEGMENT_ROWS - 1;
 /** Size of a row in doubles. `sub` and `list` are 32-bit words that share the fourth double. */
 export const ROW_DOUBLES = 4;
 /** Offsets within a row, in doubles. */
@@ -51,6 +49,7 @@ const NODE_WORDS = 2 * NODE_DOUBLES;
 /** Offsets within a node, in 32-bit words. */
 const NODE_SUB = 2;
 const NODE_NEXT = 3;
+/** @fixed The position of a field in a node. */
 const NODE_SIZE = 4;
 const NODE_CHECKSUM = 5;
 const NODE_BITS = 14;
@@ -121,38 +120,40 @@ export class KeyHistory {
   get memoryBytes(): number {
     return (
       8 *
-      (this.#rows.length * SEGMENT_ROWS * ROW_DOUBLES +
+      (this.#rows.length * BLOCK_SLOTS * ROW_DOUBLES +
         this.#nodes.length * SEGMENT_NODES * NODE_DOUBLES)
     );
   }
 
   /** Ensures that `slot` has a row. New slots must be added in ascending order. */
   ensureRow(slot: number): void {
-    if (slot >>> ROW_BITS === this.#rows.length)
-      this.#rows.push(newSegment(SEGMENT_ROWS * ROW_DOUBLES));
+    if (slot >>> BLOCK_BITS === this.#rows.length)
+      this.#rows.push(newSegment(BLOCK_SLOTS * ROW_DOUBLES));
   }
 
   isLive(slot: number): boolean {
-    return this.#rows[slot >>> ROW_BITS]!.doubles[(slot & ROW_MASK) * ROW_DOUBLES + VERSION]! > 0;
+    return (
+      this.#rows[slot >>> BLOCK_BITS]!.doubles[(slot & BLOCK_MASK) * ROW_DOUBLES + VERSION]! > 0
+    );
   }
 
   /** Returns the main revision of the newest change, which may be a tombstone. */
   modRevision(slot: number): number {
-    return this.#rows[slot >>> ROW_BITS]!.doubles[(slot & ROW_MASK) * ROW_DOUBLES + MAIN]!;
+    return this.#rows[slot >>> BLOCK_BITS]!.doubles[(slot & BLOCK_MASK) * ROW_DOUBLES + MAIN]!;
   }
 
   /** Reports whether the key's newest change is at or after (`main`, `sub`). */
   hasChangeSince(slot: number, main: number, sub: number): boolean {
-    const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
-    const row = (slot & ROW_MASK) * ROW_DOUBLES;
+    const { doubles, words } = this.#rows[slot >>> BLOCK_BITS]!;
+    const row = (slot & BLOCK_MASK) * ROW_DOUBLES;
     const newest = doubles[row + MAIN]!;
     return newest > main || (newest === main && words[2 * row + SUB]! >= sub);
   }
 
   /** Finds the newest revision. Returns false when it is a tombstone. */
   findNewest(slot: number): boolean {
-    const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
-    const row = (slot & ROW_MASK) * ROW_DOUBLES;
+    const { doubles, words } = this.#rows[slot >>> BLOCK_BITS]!;
+    const row = (slot & BLOCK_MASK) * ROW_DOUBLES;
     const version = doubles[row + VERSION]!;
     if (version <= 0) return false;
     this.foundMainRevision = doubles[row + MAIN]!;
@@ -165,8 +166,8 @@ export class KeyHistory {
   /** Finds the revision of the key at `atMain`. Returns false when the key did not exist. */
   find(slot: number, atMain: number): boolean {
     this.visitedNodeCount = 0;
-    const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
-    const row = (slot & ROW_MASK) * ROW_DOUBLES;
+    const { doubles, words } = this.#rows[slot >>> BLOCK_BITS]!;
+    const row = (slot & BLOCK_MASK) * ROW_DOUBLES;
     if (doubles[row + MAIN]! <= atMain) return this.findNewest(slot);
     let created = doubles[row + CREATED]!;
     let version = Math.abs(doubles[row + VERSION]!) - 1;
@@ -203,8 +204,8 @@ export class KeyHistory {
    * `replacedBytes` and `replacedChecksum` describe the key's newest record, if the key is live.
    */
   put(slot: number, main: number, sub: number, replacedBytes = 0, replacedChecksum = 0): void {
-    const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
-    const row = (slot & ROW_MASK) * ROW_DOUBLES;
+    const { doubles, words } = this.#rows[slot >>> BLOCK_BITS]!;
+    const row = (slot & BLOCK_MASK) * ROW_DOUBLES;
     const version = doubles[row + VERSION]!;
     if (version !== 0) this.#demoteNewest(slot, main, sub, replacedBytes, replacedChecksum);
     doubles[row + MAIN] = main;
@@ -225,8 +226,8 @@ export class KeyHistory {
     replacedBytes = 0,
     replacedChecksum = 0,
   ): boolean {
-    const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
-    const row = (slot & ROW_MASK) * ROW_DOUBLES;
+    const { doubles, words } = this.#rows[slot >>> BLOCK_BITS]!;
+    const row = (slot & BLOCK_MASK) * ROW_DOUBLES;
     const version = doubles[row + VERSION]!;
     if (version <= 0) return false;
     this.#demoteNewest(slot, main, sub, replacedBytes, replacedChecksum);
@@ -244,8 +245,8 @@ export class KeyHistory {
 
   /** Sets the create revision and version of a live key, from its newest record at startup. */
   restoreVersion(slot: number, created: number, version: number): void {
-    const { doubles } = this.#rows[slot >>> ROW_BITS]!;
-    const row = (slot & ROW_MASK) * ROW_DOUBLES;
+    const { doubles } = this.#rows[slot >>> BLOCK_BITS]!;
+    const row = (slot & BLOCK_MASK) * ROW_DOUBLES;
     doubles[row + CREATED] = created;
     doubles[row + VERSION] = version + 1;
   }
@@ -253,15 +254,15 @@ export class KeyHistory {
   /** Records a tombstone at startup, for a key that is new or already deleted. */
   restoreTombstone(slot: number, main: number, sub: number): void {
     this.restore(slot, main, sub, /* created */ 0, /* version */ 1);
-    const { doubles } = this.#rows[slot >>> ROW_BITS]!;
+    const { doubles } = this.#rows[slot >>> BLOCK_BITS]!;
     // Deleted, with a last KeyValue.version of 0 (see the encoding at the top of this file).
-    doubles[(slot & ROW_MASK) * ROW_DOUBLES + VERSION] = -2;
+    doubles[(slot & BLOCK_MASK) * ROW_DOUBLES + VERSION] = -2;
   }
 
   /** Reports whether the key has an older revision or a tombstone, which compaction will drop. */
   isCompactable(slot: number): boolean {
-    const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
-    const row = (slot & ROW_MASK) * ROW_DOUBLES;
+    const { doubles, words } = this.#rows[slot >>> BLOCK_BITS]!;
+    const row = (slot & BLOCK_MASK) * ROW_DOUBLES;
     return words[2 * row + LIST] !== 0 || doubles[row + VERSION]! < 0;
   }
 
@@ -278,8 +279,8 @@ export class KeyHistory {
 
   /** Finds the key's newest revision if it is a tombstone that a compaction at `atMain` drops. */
   findObsoleteTombstone(slot: number, atMain: number): boolean {
-    const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
-    const row = (slot & ROW_MASK) * ROW_DOUBLES;
+    const { doubles, words } = this.#rows[slot >>> BLOCK_BITS]!;
+    const row = (slot & BLOCK_MASK) * ROW_DOUBLES;
     this.foundMainRevision = doubles[row + MAIN]!;
     this.foundSubRevision = words[2 * row + SUB]!;
     return doubles[row + VERSION]! < 0 && this.foundMainRevision < atMain;
@@ -297,7 +298,7 @@ export class KeyHistory {
 
   /** Returns the list node of the key's second newest revision, or 0. */
   firstNode(slot: number): number {
-    return this.#rows[slot >>> ROW_BITS]!.words[2 * (slot & ROW_MASK) * ROW_DOUBLES + LIST]!;
+    return this.#rows[slot >>> BLOCK_BITS]!.words[2 * (slot & BLOCK_MASK) * ROW_DOUBLES + LIST]!;
   }
 
   /**
@@ -316,8 +317,8 @@ export class KeyHistory {
 
   /** Drops all revisions of the slot. */
   clear(slot: number): void {
-    const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
-    const row = (slot & ROW_MASK) * ROW_DOUBLES;
+    const { doubles, words } = this.#rows[slot >>> BLOCK_BITS]!;
+    const row = (slot & BLOCK_MASK) * ROW_DOUBLES;
     this.#releaseList(words[2 * row + LIST]!);
     doubles.fill(0, row, row + ROW_DOUBLES);
   }
@@ -328,8 +329,8 @@ export class KeyHistory {
    * `findKeptByCompaction` does.
    */
   compact(slot: number, atMain: number): boolean {
-    const { words } = this.#rows[slot >>> ROW_BITS]!;
-    const row = (slot & ROW_MASK) * ROW_DOUBLES;
+    const { words } = this.#rows[slot >>> BLOCK_BITS]!;
+    const row = (slot & BLOCK_MASK) * ROW_DOUBLES;
     if (this.findObsoleteTombstone(slot, atMain)) {
       this.foundMainRevision = this.visitedNodeCount = 0;
       return true;
@@ -356,8 +357,8 @@ export class KeyHistory {
    * `atMain`, and within that generation the newest revision at or below `atMain`.
    */
   findKeptByCompaction(slot: number, atMain: number): number {
-    const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
-    const row = (slot & ROW_MASK) * ROW_DOUBLES;
+    const { doubles, words } = this.#rows[slot >>> BLOCK_BITS]!;
+    const row = (slot & BLOCK_MASK) * ROW_DOUBLES;
     const closed = doubles[row + VERSION]! < 0;
     this.foundMainRevision = 0;
     this.foundVersion = 1;
@@ -411,8 +412,8 @@ export class KeyHistory {
 
   /** Visits all revisions, newest first. */
   forEach(slot: number, visit: (main: number, sub: number, tombstone: boolean) => void): void {
-    const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
-    const row = (slot & ROW_MASK) * ROW_DOUBLES;
+    const { doubles, words } = this.#rows[slot >>> BLOCK_BITS]!;
+    const row = (slot & BLOCK_MASK) * ROW_DOUBLES;
     const version = doubles[row + VERSION]!;
     if (version === 0) return;
     visit(doubles[row + MAIN]!, words[2 * row + SUB]!, version < 0);
@@ -431,11 +432,11 @@ export class KeyHistory {
    * the first node that was not copied, or 0.
    */
   copyRow(slot: number, target: KeyHistory, to: number, maxNodes: number): number {
-    const { doubles } = this.#rows[slot >>> ROW_BITS]!;
-    const row = (slot & ROW_MASK) * ROW_DOUBLES;
+    const { doubles } = this.#rows[slot >>> BLOCK_BITS]!;
+    const row = (slot & BLOCK_MASK) * ROW_DOUBLES;
     target.ensureRow(to);
-    const copy = target.#rows[to >>> ROW_BITS]!;
-    const at = (to & ROW_MASK) * ROW_DOUBLES;
+    const copy = target.#rows[to >>> BLOCK_BITS]!;
+    const at = (to & BLOCK_MASK) * ROW_DOUBLES;
     for (let i = 0; i < ROW_DOUBLES; i++) copy.doubles[at + i] = doubles[row + i]!;
     if (doubles[row + VERSION]! < 0) target.copied.tombstones++;
     const list = copy.words[2 * at + LIST]!;
@@ -474,7 +475,7 @@ export class KeyHistory {
 
   /** Returns a view of `count` rows starting at `slot`, which must be the first in its segment. */
   rowsAt(slot: number, count: number): Float64Array {
-    return this.#rows[slot >>> ROW_BITS]!.doubles.subarray(0, count * ROW_DOUBLES);
+    return this.#rows[slot >>> BLOCK_BITS]!.doubles.subarray(0, count * ROW_DOUBLES);
   }
 
   /**
@@ -499,7 +500,7 @@ export class KeyHistory {
 
   /** Releases the row segment that contains `slot`, after it has been checkpointed. */
   dropRows(slot: number): void {
-    this.#rows[slot >>> ROW_BITS] = NO_SEGMENT;
+    this.#rows[slot >>> BLOCK_BITS] = NO_SEGMENT;
   }
 
   /**
@@ -507,7 +508,7 @@ export class KeyHistory {
    * segment but the last must be full.
    */
   loadRows(saved: Float64Array): boolean {
-    this.#rows.push(segmentOf(saved, SEGMENT_ROWS * ROW_DOUBLES));
+    this.#rows.push(segmentOf(saved, BLOCK_SLOTS * ROW_DOUBLES));
     for (let at = VERSION; at < saved.length; at += ROW_DOUBLES) if (saved[at]! <= 0) return false;
     return true;
   }
@@ -533,8 +534,8 @@ export class KeyHistory {
     sizeBytes: number,
     checksum: number,
   ): void {
-    const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
-    const row = (slot & ROW_MASK) * ROW_DOUBLES;
+    const { doubles, words } = this.#rows[slot >>> BLOCK_BITS]!;
+    const row = (slot & BLOCK_MASK) * ROW_DOUBLES;
     const oldMain = doubles[row + MAIN]!;
     const oldSub = words[2 * row + SUB]!;
     assert(

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
+import { assertWithSmallLimits } from "../../../test/support/property.ts";
 import { Job } from "../../base/job.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import { KeyIndex, KeyTable } from "./key-index.ts";
@@ -74,7 +75,7 @@ const name = fc.string({
 test("KeyIndex matches a sorted list of keys", () => {
   const step = fc.record({ kind: fc.constantFrom("put", "put", "tombstone", "compact"), name });
   const range = fc.tuple(name, fc.option(name, { nil: undefined }));
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(fc.array(step, { maxLength: 80 }), fc.array(range), (steps, ranges) => {
       const checked = new CheckedIndex();
       for (const { kind, name: key } of steps) {
@@ -179,7 +180,7 @@ test("KeyTable finds exactly the inserted keys, even if their hashes collide", (
   const name = fc.string({ maxLength: 4, unit: fc.constantFrom("a", "b", "c", "\0", "\xff") });
   const steps = fc.array(fc.record({ name, isRemoval: fc.boolean() }), { maxLength: 200 });
   for (const Table of [KeyTable, CollidingTable]) {
-    fc.assert(
+    assertWithSmallLimits(
       fc.property(steps, (all) => {
         const keys: string[] = [];
         const table = new Table(fakeArenaOf(keys), HASH_KEY);

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
+import { assertWithSmallLimits } from "../../../test/support/property.ts";
 import { AbbreviatedKeys } from "./key-order.ts";
 
 /** A sorted list of keys. The base class keeps a four-byte abbreviation ("head") of each key. */
@@ -63,7 +64,7 @@ const change = fc.oneof(
 );
 
 test("search agrees with a linear scan after any sequence of changes", () => {
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(fc.array(change, { maxLength: 90 }), fc.array(key), (changes, probes) => {
       const list = new List();
       for (const step of changes) {

@@ -155,15 +155,19 @@ function lowerBound(heads: Int32Array, from: number, to: number, head: number): 
 // A position (a group, a leaf, and an index in that leaf) is valid only until the next change, so
 // incremental scans remember their next key and seek to it again.
 
+/** @atLeast 2 A split must leave a slot on each side. */
 export const LEAF_SLOTS = 256;
-const GROUP_LEAVES = 256;
+const GROUP_LEAVES = LEAF_SLOTS;
 /**
  * After a removal, two adjacent leaves are merged if their combined size does not exceed this
  * number of slots.
  */
-const MERGED_LEAF_SLOTS = 160;
-/** The number of entries that move to the new node when an append splits a leaf or group. */
-const APPEND_SPLIT_ENTRIES = 16;
+const MERGED_LEAF_SLOTS = (LEAF_SLOTS * 5) / 8;
+/**
+ * The number of entries that move to the new node when an append splits a leaf or group.
+ * It is 1/16 of a node, rounded up.
+ */
+const APPEND_SPLIT_ENTRIES = (LEAF_SLOTS + 15) >> 4;
 
 type KeyOf = (slot: number) => string;
 

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
+import { assertWithSmallLimits } from "../../../test/support/property.ts";
 import { Job } from "../../base/job.ts";
 import { latin1Bytes } from "../../base/latin1.ts";
 import { KeyArena } from "./key-arena.ts";
@@ -21,7 +22,7 @@ test("sortSlots orders slots by their keys, however the arena stores the keys", 
   const prefix = fc.constantFrom(0, 254, 999).map((length) => "a".repeat(length));
   const suffix = fc.string({ maxLength: 3, unit: fc.constantFrom("\0", "a", "b", "\xff") });
   const key = fc.tuple(prefix, suffix).map((parts) => parts.join(""));
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(fc.uniqueArray(key, { maxLength: 60, size: "max" }), (keys) => {
       assert.deepEqual(sorted(keys), [...keys].sort());
     }),

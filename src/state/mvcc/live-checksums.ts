@@ -6,11 +6,7 @@
 // member has compacted or whether it got its data from the log, a snapshot or a backup.
 
 import { padToLength } from "./key-arena.ts";
-
-/** Checksums are stored in chunks, so that growing never copies all of them. */
-const CHUNK_BITS = 13;
-const CHUNK_SLOTS = 1 << CHUNK_BITS;
-const CHUNK_MASK = CHUNK_SLOTS - 1;
+import { BLOCK_BITS, BLOCK_MASK, BLOCK_SLOTS } from "./slot-blocks.ts";
 
 export class LiveChecksums {
   #sum = 0;
@@ -22,31 +18,31 @@ export class LiveChecksums {
   }
 
   get memoryBytes(): number {
-    return this.#chunks.length * CHUNK_SLOTS * 4;
+    return this.#chunks.length * BLOCK_SLOTS * 4;
   }
 
   /** Returns the checksum of the key's newest record; 0 if the key is deleted. */
   at(slot: number): number {
-    return this.#chunks[slot >>> CHUNK_BITS]![slot & CHUNK_MASK]!;
+    return this.#chunks[slot >>> BLOCK_BITS]![slot & BLOCK_MASK]!;
   }
 
   /** Records a put, or a deletion if `checksum` is 0. */
   set(slot: number, checksum: number): void {
-    while (slot >>> CHUNK_BITS >= this.#chunks.length) {
-      this.#chunks.push(new Int32Array(CHUNK_SLOTS));
+    while (slot >>> BLOCK_BITS >= this.#chunks.length) {
+      this.#chunks.push(new Int32Array(BLOCK_SLOTS));
     }
-    const chunk = this.#chunks[slot >>> CHUNK_BITS]!;
-    const at = slot & CHUNK_MASK;
+    const chunk = this.#chunks[slot >>> BLOCK_BITS]!;
+    const at = slot & BLOCK_MASK;
     this.#sum = (this.#sum + checksum - chunk[at]!) | 0;
     chunk[at] = checksum;
   }
 
   /**
    * Appends one chunk of checksums from an index checkpoint, for the next slots. Every chunk except
-   * the last must have `CHUNK_SLOTS` elements.
+   * the last must have `BLOCK_SLOTS` elements.
    */
   load(saved: Int32Array): void {
-    this.#chunks.push(padToLength(saved, Int32Array, CHUNK_SLOTS));
+    this.#chunks.push(padToLength(saved, Int32Array, BLOCK_SLOTS));
   }
 
   /** Finishes loading. `sum` is the sum of all loaded checksums. */

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
 import { AppliedState } from "../../../test/model/applied-state.ts";
+import { assertWithSmallLimits } from "../../../test/support/property.ts";
 import { Job } from "../../base/job.ts";
 import { decodeKeyValue } from "../../wire/generated/messages/kv.ts";
 import { COLUMN_COUNT, Column, PrefixTree, ROOT } from "../accounting/prefix-tree.ts";
@@ -162,7 +163,7 @@ function run(steps: readonly Step[], options: { checksEachStep: boolean }): void
 }
 
 test("the incremental counters match a scan of all records", () => {
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(fc.array(step, { minLength: 1, maxLength: 60 }), (steps) =>
       run(steps, { checksEachStep: true }),
     ),

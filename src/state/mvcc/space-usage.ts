@@ -28,11 +28,7 @@ import {
   type SavedTree,
 } from "../accounting/prefix-tree.ts";
 import { padToLength } from "./key-arena.ts";
-
-/** Per-slot data is stored in blocks, so that growing never copies all of it. */
-const BLOCK_BITS = 13;
-const BLOCK_SLOTS = 1 << BLOCK_BITS;
-const BLOCK_MASK = BLOCK_SLOTS - 1;
+import { BLOCK_BITS, BLOCK_MASK, BLOCK_SLOTS } from "./slot-blocks.ts";
 
 /** The number of columns, counted from the first, that describe the current content. */
 export const CONTENT_COLUMNS: number = Column.Tombstones + 1;

@@ -220,26 +220,45 @@ export interface WatchLimits {
 const KIB = 1024;
 const MIB = 1024 * KIB;
 
+// The defaults of `WatchLimits`.
+
+/** Enough for one batched delivery to 100 watchers on the same stream. */
+const MAX_STREAM_BYTES = MIB;
+const TOTAL_BYTES = 256 * MIB;
+const MIN_STREAM_BYTES = 16 * KIB;
+const STEP_BUDGET = 2500;
+/**
+ * A step sends about 1.25 MB, so this keeps up with four watchers that each get every record
+ * and its previous value.
+ */
+const WRITTEN_BYTES_PER_STEP = 128 * KIB;
+const MAX_QUEUED_EVENTS = 50_000;
+const MAX_QUEUED_BYTES = 64 * MIB;
+/** Both are about 100 ms of writes at the highest rate with values of 10 KB. */
+const BEHIND_BYTES = 2 * MIB;
+const BEHIND_REVISIONS = 200;
+const RESPONSE_BYTES = 256 * KIB;
+const RESPONSE_REVISIONS = 1000;
+const SLICE_RECORDS = 1000;
+const SLICE_BYTES = MIB;
+const LARGE_REVISION_RECORDS = 4000;
+
 export function defaultWatchLimits(fragmentBytes: number): WatchLimits {
   return {
-    // Enough for one batched delivery to 100 watchers on the same stream.
-    maxStreamBytes: MIB,
-    totalBytes: 256 * MIB,
-    minStreamBytes: 16 * KIB,
-    stepBudget: 2500,
-    // A step sends about 1.25 MB, so this keeps up with four watchers that each get every record
-    // and its previous value.
-    writtenBytesPerStep: 128 * KIB,
-    maxQueuedEvents: 50_000,
-    maxQueuedBytes: 64 * MIB,
-    // Both are about 100 ms of writes at the highest rate with values of 10 KB.
-    behindBytes: 2 * MIB,
-    behindRevisions: 200,
-    responseBytes: 256 * KIB,
-    responseRevisions: 1000,
-    sliceRecords: 1000,
-    sliceBytes: MIB,
-    largeRevisionRecords: 4000,
+    maxStreamBytes: MAX_STREAM_BYTES,
+    totalBytes: TOTAL_BYTES,
+    minStreamBytes: MIN_STREAM_BYTES,
+    stepBudget: STEP_BUDGET,
+    writtenBytesPerStep: WRITTEN_BYTES_PER_STEP,
+    maxQueuedEvents: MAX_QUEUED_EVENTS,
+    maxQueuedBytes: MAX_QUEUED_BYTES,
+    behindBytes: BEHIND_BYTES,
+    behindRevisions: BEHIND_REVISIONS,
+    responseBytes: RESPONSE_BYTES,
+    responseRevisions: RESPONSE_REVISIONS,
+    sliceRecords: SLICE_RECORDS,
+    sliceBytes: SLICE_BYTES,
+    largeRevisionRecords: LARGE_REVISION_RECORDS,
     fragmentBytes,
     // A response costs a client about ten times as much as an event (9 µs versus 1 µs, measured
     // with etcd's Go client). With 1000 watchers, the next change would arrive before the client

@@ -15,6 +15,7 @@ import { Bucket, MetaKey, readRevision, TOMBSTONE_KEY_BYTES } from "../schema.ts
 import { Store } from "../store.ts";
 
 const HASH_BYTES = 32;
+/** @fixed Part of etcd's snapshot format. */
 const DATABASE_ALIGNMENT_BYTES = 512;
 const COPY_CHUNK_BYTES = 1024 * 1024;
 /** A Set holds at most 2^24 elements, so keys are spread over this number of sets. */

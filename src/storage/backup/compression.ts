@@ -19,8 +19,11 @@ export const COMPRESSED_SUFFIX = ".gz";
 
 /** On Kubernetes pods, level 6 saves another 13%, but takes up to 80% more CPU time. */
 const LEVEL = 1;
-/** The input of one gzip member. Compressing it takes 1 ms, or 4 ms if it is random. */
-const MEMBER_BYTES = 128 << 10;
+/**
+ * The input of one gzip member. Compressing it takes 1 ms, or 4 ms if it is random.
+ * @atLeast 1024 Smaller members are not worth compressing, so nothing would be compressed.
+ */
+export const MEMBER_BYTES: number = 128 << 10;
 /** The number of members, spread evenly over a file, from which its ratio is estimated. */
 const SAMPLE_COUNT = 32;
 const MIN_RATIO = 2;

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
+import { assertWithSmallLimits } from "../../../test/support/property.ts";
 import { FreePages } from "./free-pages.ts";
 
 const PAGES = 300;
@@ -30,7 +31,7 @@ test("allocated pages were free, are contiguous, and are allocated once", () => 
     limit: fc.constantFrom(50, 200, Infinity),
     pages: fc.uniqueArray(fc.integer({ min: 2, max: PAGES - 1 }), { maxLength: 200, size: "max" }),
   });
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(fc.array(step), (steps) => {
       const spans = new FreePages();
       const free = new Set<number>();

@@ -19,6 +19,7 @@ export interface Span {
   readonly count: number;
 }
 
+/** @fixed The number of bits in a word. */
 const WORD_PAGES = 32;
 const MIN_WORDS = 32;
 

@@ -29,7 +29,9 @@ export const FREELIST_ABSENT = -1;
 /** The end offset of the meta structure within its page. */
 const META_END = PAGE_HEADER_BYTES + META_BYTES;
 
+/** @fixed Part of bbolt's file format. */
 const MIN_PAGE_SIZE = 1024;
+/** @fixed Part of bbolt's file format. */
 const MAX_PAGE_SIZE = 1024 << 14;
 
 export interface Meta {

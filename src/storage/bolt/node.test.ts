@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
+import { assertWithSmallLimits } from "../../../test/support/property.ts";
 import {
   type Inode,
   inodeSize,
@@ -52,7 +53,7 @@ const nodeArbitrary: fc.Arbitrary<Node> = fc
   });
 
 test("a page round-trips, and its unused space is zeroed", () => {
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(nodeArbitrary, fc.nat(100), (node, at) => {
       const size = sizeOf(node.inodes);
       const length = Math.ceil(size / PAGE_SIZE) * PAGE_SIZE;
@@ -79,7 +80,7 @@ test("a page round-trips, and its unused space is zeroed", () => {
 });
 
 test("pages are filled to the requested size, and branches have at least two elements", () => {
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(nodeArbitrary, fc.constantFrom(0.5, 0.9), (node, fill) => {
       const fillBytes = PAGE_SIZE * fill;
       let from = 0;

@@ -106,7 +106,10 @@ export function sizeOf(inodes: readonly Inode[], from = 0, to: number = inodes.l
   return size;
 }
 
-/** A branch with a single child would be a useless level. */
+/**
+ * A branch with a single child would be a useless level.
+ * @fixed An invariant of the tree.
+ */
 const MIN_BRANCH_KEYS = 2;
 
 /**

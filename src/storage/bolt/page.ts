@@ -21,6 +21,7 @@ export class BoltError extends CorruptionError {
 
 export const PAGE_HEADER_BYTES = 16;
 export const ELEMENT_BYTES = 16;
+/** @fixed Part of bbolt's file format. */
 export const DEFAULT_PAGE_SIZE = 4096;
 
 export const PageFlag = { branch: 0x01, leaf: 0x02, meta: 0x04, freelist: 0x10 } as const;
@@ -34,6 +35,7 @@ export const BUCKET_HEADER_BYTES = 16;
 /** bbolt's limit on the number of elements per page. */
 export const MAX_ELEMENTS = 0xfffe;
 
+/** @fixed It follows from the precision of a double. */
 const MAX_HIGH_WORD = 2 ** 21;
 
 /** Reads a little-endian u64. Returns -1, which callers treat as invalid, if it is 2^53 or more. */
@@ -261,7 +263,10 @@ export function pageError(id: number, pageSize: number, problem: string): BoltEr
   return new BoltError(`page ${id} (offset ${id * pageSize}): ${problem}`);
 }
 
-/** Far more levels than any tree has, because a branch page has at least two children. */
+/**
+ * Far more levels than any tree has, because a branch page has at least two children.
+ * @atLeast 8 A deeper tree counts as corrupted.
+ */
 const MAX_TREE_DEPTH = 64;
 
 /**

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
+import { assertWithSmallLimits } from "../../../test/support/property.ts";
 import { scaled } from "../../../test/support/scale.ts";
 import { checkState } from "./check.ts";
 import { Db, emptyFile, type View } from "./db.ts";
@@ -536,7 +537,7 @@ const stepArbitrary: fc.Arbitrary<Step> = fc.record({
 
 test("random puts, deletes, commits, pins and reopens match a Map", () => {
   const keyOf = (n: number) => `key-${n % 7}-${String(n).repeat(1 + (n % 3))}`;
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(
       fc.constantFrom(1024, 4096),
       fc.array(stepArbitrary, { minLength: 20, maxLength: 300, size: "max" }),

@@ -25,6 +25,7 @@ export interface V2Membership {
 }
 
 const GO_ZERO_TIME = "0001-01-01T00:00:00Z";
+/** @fixed Part of etcd's snapshot format. */
 const HISTORY_CAPACITY = 1000;
 const STATS = [
   "getsSuccess",

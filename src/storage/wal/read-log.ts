@@ -13,13 +13,7 @@ import { decodeSnapshot } from "../../wire/generated/messages/record.ts";
 import { ProtoError, Reader } from "../../wire/protobuf/reader.ts";
 import { copyRange } from "../../wire/protobuf/writer.ts";
 import { LENGTH_WORD_BYTES, RecordType, type WalEntry } from "./record.ts";
-import {
-  listSegments,
-  SEGMENT_BYTES,
-  type SegmentName,
-  selectSegments,
-  WalError,
-} from "./segment.ts";
+import { listSegments, type SegmentName, selectSegments, WalError } from "./segment.ts";
 
 export interface WalSnapshot {
   readonly index: number;
@@ -81,7 +75,7 @@ const MAX_SMALL_ENTRY_BYTES = 4096;
  * The default for `retainBytes`. Loading everything is not an option, because 10,000 entries can
  * amount to gigabytes.
  */
-const DEFAULT_RETAIN_BYTES = SEGMENT_BYTES;
+const DEFAULT_RETAIN_BYTES = 64_000_000;
 const READ_ALL: WalReadOptions = { appliedIndex: 0 };
 
 /** Size of the memory blocks that hold the data of small entries. */
@@ -639,13 +633,17 @@ export function decodeState(reader: SegmentReader): HardState {
 // Lost sectors in older records have the same pattern. `checkTail` in scan.ts tells the two apart
 // by what follows.
 
+/** @fixed The unit in which a disk tears a write. */
 const SECTOR_BYTES = 512;
 const ZEROS = new Uint8Array(64 * 1024);
 /** etcd's message for a corrupted length word. */
 const BAD_LENGTH = "wal: max entry size limit exceeded";
 /** Size of the read-ahead window; a larger record grows it. */
 export const WINDOW_BYTES: number = 1024 * 1024;
-/** The maximum size of a record header: type, CRC and data length, with their tags. */
+/**
+ * The maximum size of a record header: type, CRC and data length, with their tags.
+ * @fixed Part of etcd's WAL format.
+ */
 const MAX_HEADER_BYTES = 2 + 6 + 6;
 /** Set in a length word's top byte if the record is padded. The low bits count the padding. */
 const PADDED = 0x80;

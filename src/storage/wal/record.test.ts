@@ -3,6 +3,7 @@ import { describe, it } from "node:test";
 import fc from "fast-check";
 import { SimDisk } from "../../../test/simulation/sim-disk.ts";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
+import { assertWithSmallLimits } from "../../../test/support/property.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { encodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
 import { decodeEntry } from "../../wire/generated/messages/raft.ts";
@@ -79,7 +80,7 @@ describe("RecordEncoder", () => {
         );
       },
     );
-    fc.assert(property, { numRuns: 200 });
+    assertWithSmallLimits(property, { numRuns: 200 });
   });
 
   it("pads with zeros, not with stale bytes from an earlier batch", () => {

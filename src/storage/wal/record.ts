@@ -45,6 +45,7 @@ export interface WalEntry {
 /** The size of the length word that precedes each record. */
 export const LENGTH_WORD_BYTES = 8;
 const PADDED = 0x80;
+/** @fixed The size of a 32-bit varint. */
 const MAX_CRC_BYTES = 5;
 /**
  * The smallest CRC that needs a full five-byte varint. 15 of every 16 CRCs are at least this large.

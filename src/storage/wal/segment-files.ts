@@ -294,7 +294,7 @@ export class SegmentFiles {
 // more than 30 s on a busy disk.
 
 const CHUNK_BYTES = 256 * 1024;
-const CATCH_UP_CHUNK_BYTES = 1024 * 1024;
+const CATCH_UP_CHUNK_BYTES = 4 * CHUNK_BYTES;
 /** The pause between chunks. At this pace, 64 MB takes about a second. */
 const PAUSE_MS = 4;
 

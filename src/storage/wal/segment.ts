@@ -5,7 +5,10 @@
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { Disk } from "../../io/io.ts";
 
-/** etcd's segment size. The WAL starts a new segment after the write that reaches this size. */
+/**
+ * etcd's segment size. The WAL starts a new segment after the write that reaches this size.
+ * @atLeast 4096 A segment must have room for entries after its header.
+ */
 export const SEGMENT_BYTES = 64_000_000;
 
 export interface SegmentName {

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
+import { assertWithSmallLimits } from "../../../test/support/property.ts";
 import { ResponseHeader_DESCRIPTOR } from "../generated/messages/rpc.ts";
 import {
   AuthUserAddRequest_DESCRIPTOR,
@@ -218,7 +219,7 @@ test("base64 accepts both alphabets and optional padding, and ignores line break
     const bytes = decodeBase64(text);
     assert.equal(bytes && Buffer.from(bytes).toString("hex"), hex, text);
   }
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(fc.uint8Array({ maxLength: 50 }), (bytes) => {
       const text = encodeBase64(bytes);
       assert.deepEqual(Uint8Array.from(decodeBase64(text)!), bytes);
@@ -238,7 +239,7 @@ test("base64 accepts exactly the inputs that a reference implementation accepts"
     "\u0141",
   );
   const text = fc.array(fragment, { maxLength: 12 }).map((chunks) => chunks.join(""));
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(text, (value) => {
       let digits = value.replace(/[\r\n]/g, "");
       const isPadded = value.length % 4 === 0;
@@ -361,7 +362,7 @@ test("the scanner accepts and rejects the same texts as JSON.parse", () => {
     fc.json(),
     fc.array(fragment, { maxLength: 12 }).map((chunks) => chunks.join("")),
   );
-  fc.assert(
+  assertWithSmallLimits(
     fc.property(text, (value) => {
       let parses = true;
       try {

@@ -34,7 +34,10 @@ import {
   validateString,
 } from "./scanner.ts";
 
-/** Limits the nesting of messages; protojson's own limit would overflow our stack. */
+/**
+ * Limits the nesting of messages; protojson's own limit would overflow our stack.
+ * @atLeast 16 An ordinary nested transaction must fit.
+ */
 const MAX_DEPTH = 1000;
 const MAX_TAG_BYTES = 5;
 
@@ -343,7 +346,9 @@ function fieldsOf(descriptor: MessageDescriptor): ReadonlyMap<string, FieldDescr
 
 // ── scalar encoding, following protojson ──
 
+/** @fixed The size of a 32-bit varint. */
 const MAX_LENGTH_BYTES = 5;
+/** @fixed The size of a 64-bit varint. */
 const MAX_NUMBER_BYTES = 10;
 
 const INT32_MIN = -(2n ** 31n);

@@ -78,7 +78,10 @@ const Byte = {
   CloseObject: 125,
 } as const;
 
-/** Limits the nesting, as in Go. */
+/**
+ * Limits the nesting, as in Go.
+ * @atLeast 32 An ordinary nested transaction must fit.
+ */
 const MAX_DEPTH = 10_000;
 const HEX_DIGITS = 4;
 const ESCAPE_CHARACTERS = new Set(Buffer.from('bfnrt\\/"'));
@@ -477,7 +480,10 @@ export interface StringError {
 }
 const BACKSLASH = 92;
 const LETTER_U = 0x75;
-/** Length of an escape like `\ud83d`. */
+/**
+ * Length of an escape like `\ud83d`.
+ * @fixed JSON defines it.
+ */
 const ESCAPE_LENGTH = 6;
 /** Maps the character after a backslash to the byte that it denotes. */
 const UNESCAPED: Uint8Array = Uint8Array.from({ length: 128 }, (_, code) => code);

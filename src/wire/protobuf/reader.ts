@@ -18,12 +18,14 @@ export const EMPTY_BYTES: Uint8Array = new Uint8Array(0);
 /**
  * Limits message nesting to protect the stack, which holds several thousand levels. Valid requests
  * stay below the limit, because each nested transaction uses up one of the 128 allowed operations.
+ * @fixed It affects the result of apply.
  */
 const MAX_DEPTH = 1000;
 
 /**
  * Limits the nesting of groups (protobuf's deprecated wire types 3 and 4) exactly as Go does.
  * Groups are skipped without recursion.
+ * @fixed It affects the result of apply.
  */
 const MAX_GROUP_DEPTH = 10_001;
 

@@ -9,18 +9,18 @@ import type { MemberOptions } from "../../../src/server/options.ts";
 import { listSegments } from "../../../src/storage/wal/segment.ts";
 import { restartAsEtcd } from "../../simulation/roles.ts";
 import { TestCluster } from "../../simulation/test-cluster.ts";
+import { overrideLimits } from "../../support/override-limits.ts";
 
 const WAL = "/data/member/wal";
 /** Almost nothing stays in memory, and 20 writes fill more than the WAL that is normally kept. */
 const OPTIONS = {
   snapshotCount: 5,
   snapshotCatchupEntries: 2,
-  catchupBytes: 1,
   walSegmentBytes: 4096,
   maxWals: 2,
   backendBatchIntervalMs: 5,
 };
-const LARGE_DATABASE = { largeDatabaseBytes: 0, autoMaintenance: "on" } as const;
+const LARGE_DATABASE = { isLarge: true, autoMaintenance: "on" } as const;
 
 /** Three members, one of which is about to lag. */
 class Fixture {
@@ -30,9 +30,14 @@ class Fixture {
   readonly laggard: number;
   #writeCount = 0;
 
-  constructor(options: Partial<MemberOptions> = {}) {
+  constructor({ isLarge, ...options }: Partial<MemberOptions> & { isLarge?: boolean } = {}) {
     const record = (message: string): number => this.messages.push(message);
     const log = { ...silentLogger, info: record, warn: record };
+    overrideLimits({
+      MAX_CATCHUP_BYTES: 1,
+      DEFAULT_RETAIN_BYTES: 1,
+      LARGE_DATABASE_BYTES: isLarge ? 0 : undefined,
+    });
     const cluster = TestCluster.started({ size: 3, log, options: { ...OPTIONS, ...options } });
     assert.ok(cluster.awaitApplied());
     this.cluster = cluster;

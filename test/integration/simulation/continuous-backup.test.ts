@@ -13,6 +13,7 @@ import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import { CONTINUOUS_BACKUP } from "../../simulation/features/archive.ts";
 import { SimRandom } from "../../simulation/sim-random.ts";
 import { TestCluster } from "../../simulation/test-cluster.ts";
+import { overrideLimits } from "../../support/override-limits.ts";
 import { scaled } from "../../support/scale.ts";
 
 const STEPS = 120;
@@ -59,6 +60,11 @@ async function checkHistory(seed: number): Promise<void> {
   const random = new SimRandom(seed);
   const size = seed % 5 === 0 ? 1 : 3;
   const hasOutages = seed % 3 > 0;
+  overrideLimits({
+    MAX_BATCH_SEGMENTS: 2 + (seed % 4),
+    MAX_DIRECTORY_FILES: 6,
+    MAX_ARCHIVE_QUEUE_BYTES: hasOutages && random.oneIn(2) ? 4000 : undefined,
+  });
   const cluster = TestCluster.started({
     seed,
     size,
@@ -67,12 +73,9 @@ async function checkHistory(seed: number): Promise<void> {
       backup: {
         ...CONTINUOUS_BACKUP,
         intervalMs: random.oneIn(2) ? 20_000 : 3_600_000,
-        maxBatchSegments: 2 + (seed % 4),
-        maxDirectoryFiles: 6,
       },
       snapshotCount: 5 + random.below(100),
       snapshotCatchupEntries: 5 + random.below(100),
-      archiveQueueBytes: hasOutages && random.oneIn(2) ? 4000 : undefined,
     },
   });
   const creations: Creation[] = [];

@@ -22,15 +22,23 @@ import { DATABASE, flipBitIn, readFile, zeroPagesWith } from "../../simulation/c
 import { backupOf, restoreMember, runForceNewCluster } from "../../simulation/restoring.ts";
 import type { SimDisk } from "../../simulation/sim-disk.ts";
 import { TestCluster } from "../../simulation/test-cluster.ts";
+import type { LimitValues } from "../../support/limits.ts";
+import { overrideLimits } from "../../support/override-limits.ts";
 
 const KEYS = 200;
 const valueFor = (n: number): string => `<value ${n}>`.padEnd(2000, "a");
 const VALUE_TO_CORRUPT = "<value 100>";
 /** Checkpoints the index at shutdown and skips the freelist scan, as for a large database. */
-const LARGE_DB_OPTIONS = { maxStartupReadBytes: 1, snapshotCount: 50, snapshotCatchupEntries: 5 };
+const LARGE_DB_LIMITS: LimitValues = { MAX_STARTUP_READ_BYTES: 1 };
+const SHORT_LOG = { snapshotCount: 50, snapshotCatchupEntries: 5 };
 
-function filledCluster(size: number, options: Partial<MemberOptions> = {}): TestCluster {
-  const cluster = TestCluster.started({ size, options: { ...LARGE_DB_OPTIONS, ...options } });
+function filledCluster(
+  size: number,
+  options: Partial<MemberOptions> = {},
+  limits = LARGE_DB_LIMITS,
+): TestCluster {
+  overrideLimits(limits);
+  const cluster = TestCluster.started({ size, options: { ...SHORT_LOG, ...options } });
   cluster.put(cluster.leader!, "old", "<superseded>");
   cluster.put(cluster.leader!, "old", "new");
   cluster.grant(cluster.leader!, 0x4c454153455f4944n, 1000); // "LEASE_ID" in ASCII
@@ -300,7 +308,7 @@ test("without a .snap file or a readable membership, --initial-cluster locates t
 });
 
 test("a member that is corrupted before its first snapshot is repaired", () => {
-  const cluster = filledCluster(3, { snapshotCount: 100_000, maxStartupReadBytes: 1 << 30 });
+  const cluster = filledCluster(3, { snapshotCount: 100_000 }, /* limits */ {});
   const node = followerOf(cluster);
   cluster.crash(node);
   assert.ok(
@@ -378,7 +386,8 @@ test("canceling a snapshot stops its verification", (t) => {
 });
 
 test("a restore with a revision bump causes no quarantine after a shutdown or a crash", () => {
-  const cluster = new TestCluster({ size: 3, options: LARGE_DB_OPTIONS });
+  overrideLimits(LARGE_DB_LIMITS);
+  const cluster = new TestCluster({ size: 3, options: SHORT_LOG });
   for (const node of [1, 2, 3]) {
     const machine = cluster.world.machine(BigInt(node));
     restoreMember(cluster.world, machine, backupOf(20), cluster.optionsOf(node), {

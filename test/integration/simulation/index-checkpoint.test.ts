@@ -21,12 +21,13 @@ import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import { hashOf } from "../../model/hash-of.ts";
 import { contentOf, replaceFile } from "../../simulation/content-of.ts";
 import { TestCluster } from "../../simulation/test-cluster.ts";
+import { overrideLimits } from "../../support/override-limits.ts";
 
 const TIMEOUT_MS = 60_000;
 const FOLDER = "/data/member";
 const DATABASE = `${FOLDER}/snap/db`;
 
-const OPTIONS = { backendBatchLimit: 25, maxStartupReadBytes: 1 };
+const OPTIONS = { backendBatchLimit: 25 };
 
 class Fixture {
   readonly cluster = new TestCluster({ seed: 17, size: 1, options: OPTIONS });
@@ -39,6 +40,7 @@ class Fixture {
   #writeCount = 0;
 
   constructor() {
+    overrideLimits({ MAX_STARTUP_READ_BYTES: 1 });
     this.cluster.onFatal = (_, error) => assert.ok(this.machine.disk.hasLostPower, error);
     this.start();
   }

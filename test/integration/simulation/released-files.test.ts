@@ -8,6 +8,7 @@ import { TrackedDisk } from "../../../src/io/tracked-disk.ts";
 import { DATABASE, flipBitIn } from "../../simulation/corruption.ts";
 import { SafetyRule } from "../../simulation/safety-checks.ts";
 import { TestCluster } from "../../simulation/test-cluster.ts";
+import { overrideLimits } from "../../support/override-limits.ts";
 import { SEED } from "../../support/seed.ts";
 
 const KEYS = 100;
@@ -15,7 +16,8 @@ const KEYS = 100;
 const PREFETCH_MS = 300;
 const valueFor = (n: number): string => `<value ${n}>`.padEnd(4000, "a");
 /** Uses an index checkpoint and a background freelist scan, as for a large database. */
-const OPTIONS = { maxStartupReadBytes: 1, snapshotCount: 20, snapshotCatchupEntries: 5 };
+const LIMITS = { MAX_STARTUP_READ_BYTES: 1 };
+const OPTIONS = { snapshotCount: 20, snapshotCatchupEntries: 5 };
 
 /** Slows down the prefetches of member `at`. Returns a function that lists its open files. */
 function slowDownPrefetches(cluster: TestCluster, at: number): () => string[] {
@@ -39,6 +41,7 @@ function slowDownPrefetches(cluster: TestCluster, at: number): () => string[] {
 
 /** Returns a cluster with a stopped follower, which has missed all writes if `isBehind`. */
 function withStoppedFollower(isBehind: boolean) {
+  overrideLimits(LIMITS);
   const cluster = new TestCluster({ seed: SEED, size: 3, options: OPTIONS });
   const warnings: string[] = [];
   cluster.log = { ...silentLogger, warn: (message) => warnings.push(message) };

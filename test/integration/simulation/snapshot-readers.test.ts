@@ -16,11 +16,12 @@ import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import type { ResponseSource, ResponseStream } from "../../../src/wire/rpc.ts";
 import { TestCluster } from "../../simulation/test-cluster.ts";
 import { FakeUnary } from "../../support/fake-call.ts";
+import { overrideLimits } from "../../support/override-limits.ts";
 import { SEED } from "../../support/seed.ts";
 
 const KEYS = 2500;
 const ALL = { key: Buffer.of(0), rangeEnd: Buffer.of(0), serializable: true };
-const OPTIONS = { snapshotCount: 50, snapshotCatchupEntries: 10, maxInPlaceRangeBytes: 100 };
+const OPTIONS = { snapshotCount: 50, snapshotCatchupEntries: 10 };
 
 class SlowCall extends FakeUnary {
   source: ResponseSource | undefined;
@@ -35,6 +36,7 @@ class SlowCall extends FakeUnary {
 }
 
 function start() {
+  overrideLimits({ MAX_IN_PLACE_BYTES: 100 });
   const cluster = TestCluster.started({ seed: SEED, size: 3, options: OPTIONS });
   const { world } = cluster;
   const leader = cluster.leader!;

@@ -12,6 +12,7 @@ import {
   type LeaseTimeToLiveResponse,
 } from "../../../src/wire/generated/messages/rpc-lease.ts";
 import { TestCluster } from "../../simulation/test-cluster.ts";
+import { overrideLimits } from "../../support/override-limits.ts";
 
 const SEEDS = [1, 2, 3, 4, 5];
 
@@ -201,10 +202,11 @@ test("a member that was partitioned for a long time gets a snapshot, and its wat
 });
 
 test("the leader sends a fresh index checkpoint with its snapshot", () => {
+  overrideLimits({ MAX_STARTUP_READ_BYTES: 1 });
   const cluster = TestCluster.started({
     seed: 3,
     size: 3,
-    options: { ...SHORT_LOG, maxStartupReadBytes: 1 },
+    options: SHORT_LOG,
   });
   const member = cluster.running.find((peer) => peer !== cluster.leader)!;
   const node = cluster.numberOf(member);
@@ -232,10 +234,11 @@ test("the leader sends a fresh index checkpoint with its snapshot", () => {
 });
 
 test("the leader's index checkpoint is loaded while the snapshot is still arriving", () => {
+  overrideLimits({ MAX_STARTUP_READ_BYTES: 1 });
   const cluster = TestCluster.started({
     seed: 3,
     size: 3,
-    options: { ...SHORT_LOG, maxStartupReadBytes: 1 },
+    options: SHORT_LOG,
   });
   const member = cluster.running.find((peer) => peer !== cluster.leader)!;
   const machine = BigInt(cluster.numberOf(member));
@@ -276,10 +279,11 @@ test("the leader's index checkpoint is loaded while the snapshot is still arrivi
 });
 
 test("a checkpoint that is written during a snapshot installation is removed", () => {
+  overrideLimits({ MAX_STARTUP_READ_BYTES: 1 });
   const cluster = TestCluster.started({
     seed: 3,
     size: 3,
-    options: { ...SHORT_LOG, maxStartupReadBytes: 1 },
+    options: SHORT_LOG,
   });
   const member = cluster.running.find((peer) => peer !== cluster.leader)!;
   const machine = BigInt(cluster.numberOf(member));

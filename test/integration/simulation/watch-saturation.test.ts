@@ -10,6 +10,7 @@ import { WatchFlag } from "../../../src/state/watch/watcher.ts";
 import { decodeWatchResponse } from "../../../src/wire/generated/messages/rpc-watch.ts";
 import { TestCluster } from "../../simulation/test-cluster.ts";
 import { SimWorld } from "../../simulation/world.ts";
+import { overrideLimits } from "../../support/override-limits.ts";
 import { FakeWatchSink } from "../../support/watch-sink.ts";
 
 const WRITERS = 100;
@@ -125,7 +126,8 @@ test("writes yield to a watcher that the disk cannot serve at their full rate", 
 });
 
 test("a small write overtakes a flood of large ones on a follower", () => {
-  const cluster = TestCluster.started({ size: 2, options: { bulkWindowBytes: 100_000 } });
+  overrideLimits({ "bulk-window.ts:WINDOW_BYTES": 100_000 });
+  const cluster = TestCluster.started({ size: 2 });
   const follower = cluster.running.find((member) => member !== cluster.leader)!;
   let doneCount = 0;
   for (let at = 0; at < 100; at++) cluster.put(follower, `large${at}`, VALUE, () => doneCount++);

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { type Tally, WatchSimulation } from "../../simulation/watch/simulation.ts";
+import { withSmallLimits } from "../../support/limits.ts";
 import { scaled } from "../../support/scale.ts";
 
 const SEEDS = Number(process.env["SIM_SEEDS"] ?? scaled(10, 30));
@@ -18,13 +19,15 @@ test("all guarantees hold under slow readers, compactions and crashes", () => {
     partialDeliveries: 0,
   };
   for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++) {
-    const run = new WatchSimulation(seed);
     try {
-      run.play();
+      withSmallLimits(seed, () => {
+        const run = new WatchSimulation(seed);
+        run.play();
+        for (const name of Object.keys(total) as (keyof Tally)[]) total[name] += run.tally[name];
+      });
     } catch (error) {
       throw new Error(`seed ${seed} (SIM_FROM=${seed} SIM_SEEDS=1): ${error}`, { cause: error });
     }
-    for (const name of Object.keys(total) as (keyof Tally)[]) total[name] += run.tally[name];
   }
   // Check the coverage: a workload proves nothing about paths that it does not reach.
   for (const [name, count] of Object.entries(total)) assert.ok(count > SEEDS, `${name}: ${count}`);

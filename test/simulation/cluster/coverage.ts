@@ -62,6 +62,7 @@ const EXPECTED: Readonly<Record<string, readonly string[]>> = {
     "restorable full backup",
     "restorable archive",
     "requested backup",
+    "quorum recovery",
     "leaks",
     "leader placement",
     "partial partition",

@@ -11,7 +11,7 @@ import { statusMutants } from "../mutants/status-mutants.ts";
 import { runText } from "./report.ts";
 import { RunStats } from "./run-stats.ts";
 import { runSeedsInWorkers } from "./seed-workers.ts";
-import { shrink } from "./shrink.ts";
+import { shrink, shrinkLimits } from "./shrink.ts";
 import { type RunOptions, simulate } from "./simulation.ts";
 import type { FaultKind, PlanOverrides } from "./swarm.ts";
 
@@ -20,6 +20,7 @@ const USAGE = `Usage:
   npm run sim -- --minutes 10        fresh seeds on every core, with a coverage report
   npm run sim -- --seeds 1000 [--from 1] [--jobs 2] [--quiet] [--coverage] [--faults wipe]
   npm run sim -- 42 [--log full] [--until EVENT] [--without crash,txn] [--shrink]
+  npm run sim -- 42 --shrink-limits | --limits ID,ID    find, or keep only, the small limits that matter
   npm run sim -- --diagnosis [--incidents lossyLink,import]     only runs that check status
   npm run sim -- --outages [--faults hungDisk,kill]             only runs with long outages
   npm run sim -- --mutants [--from 1] [--seeds 1000] [--only NAME]`;
@@ -49,6 +50,8 @@ const { values, positionals } = parseArgs({
     quiet: { type: "boolean" },
     mutants: { type: "boolean" },
     help: { type: "boolean" },
+    limits: { type: "string" },
+    "shrink-limits": { type: "boolean" },
     only: { type: "string" },
   },
 });
@@ -74,7 +77,11 @@ function parseOverrides(): PlanOverrides {
 async function runSeed(seed: number): Promise<void> {
   const isFull = values.log === "full";
   const overrides = parseOverrides();
-  const options: RunOptions = { overrides, isFullTrace: isFull };
+  const options: RunOptions = {
+    overrides,
+    isFullTrace: isFull,
+    onlyLimits: values.limits?.split(","),
+  };
   const until = values.until;
   const run = await simulate(
     seed,
@@ -87,6 +94,7 @@ async function runSeed(seed: number): Promise<void> {
     return;
   }
   process.exitCode = 1;
+  if (values["shrink-limits"] === true) print(await shrinkLimits(run, overrides));
   if (values.shrink === true) print(await shrink(seed, overrides, run, print));
 }
 

@@ -64,7 +64,7 @@ export function runText({ plan, failure, table, trace, events, virtualMs, hash }
     lines.push(failure.error.stack ?? failure.error.message);
     const mode = plan.checksDiagnosis ? " --diagnosis" : plan.checksOutages ? " --outages" : "";
     lines.push(
-      `\nreplay: npm run sim -- ${plan.seed}${mode} --log full   (or --shrink, --until ${events})`,
+      `\nreplay: npm run sim -- ${plan.seed}${mode} --log full   (or --shrink, --shrink-limits, --until ${events})`,
     );
   }
   return lines.join("\n");

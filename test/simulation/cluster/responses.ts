@@ -8,6 +8,7 @@ import {
   THROTTLED_ERROR,
 } from "../../../src/server/admission/admission.ts";
 import { QUARANTINED_ERROR } from "../../../src/server/replication/internal-error.ts";
+import { MAX_TXN_READ_BYTES } from "../../../src/state/txn/txn.ts";
 import { Errors } from "../../../src/wire/errors.ts";
 import type { ResponseHeader } from "../../../src/wire/generated/messages/rpc.ts";
 import {
@@ -30,7 +31,7 @@ import {
   encodeTxnResponse,
 } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
-import { RpcError } from "../../../src/wire/status.ts";
+import { Code, RpcError } from "../../../src/wire/status.ts";
 import { alarmTexts } from "./alarm-model.ts";
 import type { Expected, Oracle } from "./oracle.ts";
 import { require, Violation } from "./violation.ts";
@@ -87,6 +88,8 @@ const QUOTA_ERROR_PREFIX = "etcdserver: quota of prefix ";
 /** The most puts that can be in flight (six clients with three each), and their maximum size. */
 const MAX_PENDING_PUTS = 18;
 const MAX_PUT_BYTES = 6100;
+/** An upper bound on the memory for the results of a simulated transaction. */
+const MAX_TXN_RESULT_BYTES = 1 << 20;
 
 function isTransient(error: RpcError): boolean {
   return TRANSIENT_ERRORS.has(error) || TRANSIENT_MESSAGES.has(error.message);
@@ -119,6 +122,7 @@ export function checkResponse(
   }
   const expected = expectedFor(oracle, sent, response);
   if (response instanceof RpcError) {
+    if (response.code === Code.ResourceExhausted && mayExceedReadLimit(expected)) return;
     require(response === expected.error, "errors match the model", () => {
       return `${sent.name} fails with ${response.message}, not ${expected.error?.message}`;
     });
@@ -134,6 +138,11 @@ export function checkResponse(
   });
   require(header.memberId === member.id, "the response header has the member's ID", () =>
     sent.name);
+}
+
+/** Under a shrunk limit, a transaction's response may be dropped. Its writes must still apply. */
+function mayExceedReadLimit({ field, error }: Expected): boolean {
+  return field === RequestField.Txn && error === null && MAX_TXN_READ_BYTES < MAX_TXN_RESULT_BYTES;
 }
 
 /** A prefix quota may reject a put only if the usage plus all puts in flight reaches the limit. */

@@ -40,7 +40,7 @@ function runWorker({ overrides, nextSeed, onResult }: WorkersOptions): Promise<v
   let seed: number | undefined;
   const assign = (): void => {
     seed = nextSeed();
-    if (seed === undefined) worker.kill();
+    if (seed === undefined) worker.disconnect();
     else worker.send({ seed, overrides } satisfies Assignment);
   };
   worker.on("message", (message: RunSummary | "ready") => {
@@ -49,7 +49,7 @@ function runWorker({ overrides, nextSeed, onResult }: WorkersOptions): Promise<v
   });
   return new Promise((resolve, reject) => {
     worker.on("exit", (code, signal) => {
-      if (seed === undefined && signal === "SIGTERM") resolve();
+      if (seed === undefined && code === 0) resolve();
       else reject(new Error(`a worker exited with ${code ?? signal} in seed ${seed}`));
     });
   });
@@ -70,5 +70,6 @@ if (process.argv[1] === THIS_FILE) {
   process.on("message", async (assignment: Assignment) =>
     process.send!(await summarize(assignment)),
   );
+  process.on("disconnect", () => process.exit());
   process.send!("ready");
 }

@@ -1,6 +1,7 @@
 // Minimizes a failing run. Halves the duration and then disables each feature, fault and operation
 // in turn, keeping every change after which the run still violates the same rule.
 
+import { minimizeLimits } from "../../support/limits.ts";
 import { type Run, simulate } from "./simulation.ts";
 import { FAULTS, FEATURES, OPERATIONS, type PlanOverrides } from "./swarm.ts";
 
@@ -42,4 +43,15 @@ export async function shrink(
   if (overrides.durationMs !== undefined) parts.push(`--duration ${overrides.durationMs}`);
   if (overrides.members !== undefined) parts.push(`--members ${overrides.members}`);
   return `${events} events: ${parts.join(" ")}`;
+}
+
+/** Returns a list of the small limits that a failure needs, and the flag that selects them. */
+export async function shrinkLimits(failed: Run, overrides: PlanOverrides): Promise<string> {
+  const { plan, failure, shrunkLimits } = failed;
+  const needed = await minimizeLimits([...shrunkLimits.keys()], async (onlyLimits) => {
+    const run = await simulate(plan.seed, { overrides, onlyLimits });
+    return run.failure?.rule === failure!.rule;
+  });
+  const lines = needed.map((id) => `needs ${id} = ${shrunkLimits.get(id)}`);
+  return [...lines, `replay with --limits=${needed.join(",")}`].join("\n");
 }

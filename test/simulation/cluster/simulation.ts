@@ -4,6 +4,7 @@
 // simulated, so the same seed and code always produce the same run.
 
 import { decodePutRequest, encodePutRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
+import { setLimits } from "../../support/limits.ts";
 import { backupOf, restoreMember } from "../restoring.ts";
 import { SimCluster } from "./cluster.ts";
 import { restoreFromBackups } from "./disaster-recovery.ts";
@@ -11,6 +12,7 @@ import { recover, runFinalChecks } from "./final-checks.ts";
 import { checkDiagnoses } from "./incidents.ts";
 import { Nemesis } from "./nemesis.ts";
 import { checkOutages } from "./outages.ts";
+import { checkQuorumRecovery } from "./quorum-recovery.ts";
 import { tableOf } from "./report.ts";
 import { checkBackupsAtEnd, checkBackupsPeriodically } from "./restorable.ts";
 import { drawPlan, type Plan, type PlanOverrides } from "./swarm.ts";
@@ -19,6 +21,8 @@ import { Workload } from "./workload.ts";
 
 export interface Run {
   readonly plan: Plan;
+  /** The values of the limits that the seed has shrunk, by ID. */
+  readonly shrunkLimits: ReadonlyMap<string, number>;
   readonly hash: number;
   readonly events: number;
   readonly virtualMs: number;
@@ -35,6 +39,8 @@ export interface RunOptions {
   readonly isFullTrace?: boolean;
   /** Stops the run before this event. */
   readonly untilEvent?: number;
+  /** Shrinks only the limits with these IDs. */
+  readonly onlyLimits?: readonly string[] | undefined;
   readonly prepare?: (cluster: SimCluster) => void;
 }
 
@@ -43,6 +49,15 @@ class EventLimitReached extends Error {}
 
 export async function simulate(seed: number, options: RunOptions = {}): Promise<Run> {
   const plan = drawPlan(seed, options.overrides);
+  const shrunkLimits = setLimits({ ...plan.limits, only: options.onlyLimits });
+  try {
+    return { ...(await runPlan(plan, options)), shrunkLimits };
+  } finally {
+    setLimits();
+  }
+}
+
+async function runPlan(plan: Plan, options: RunOptions): Promise<Omit<Run, "shrunkLimits">> {
   let cluster = new SimCluster(plan, options.isFullTrace);
   const { schedule } = cluster.world;
   let workload: Workload | undefined;
@@ -68,11 +83,13 @@ export async function simulate(seed: number, options: RunOptions = {}): Promise<
   try {
     options.prepare?.(cluster);
     if (plan.restoredRevisions > 0) restore(cluster);
-    if ((await runCluster()) && plan.features.has("restore")) {
+    let isServing = await runCluster();
+    if (isServing && plan.features.has("restore")) {
       const restored = await restoreFromBackups(cluster);
       cluster = restored ?? cluster;
-      if (restored !== undefined) await runCluster();
+      if (restored !== undefined) isServing = await runCluster();
     }
+    if (isServing && plan.features.has("recover")) await checkQuorumRecovery(cluster);
   } catch (error) {
     if (!(error instanceof EventLimitReached)) failure = failureOf(error as Error);
   }

@@ -8,16 +8,24 @@ import {
   DEFAULT_AUTH,
   type MemberOptions,
 } from "../../../src/server/options.ts";
+import type { LimitSettings, LimitValues } from "../../support/limits.ts";
 import { type NetworkFaults, NO_FAULTS, RTT_20_MS } from "../sim-network.ts";
 import { SimRandom } from "../sim-random.ts";
 import type { Fate } from "../sim-tree.ts";
 
 /**
- * Optional parts of the product, and "restore", which continues the run with a cluster that is
- * restored from the first one's backups. Repair is always on. Auth, throttles and revert are among
- * the operations.
+ * Optional parts of the product, and two procedures that follow the run: "restore"
+ * (disaster-recovery.ts) and "recover" (quorum-recovery.ts). Repair is always on. Auth, throttles
+ * and revert are among the operations.
  */
-export const FEATURES = ["autoJoin", "autoMaintenance", "backups", "archive", "restore"] as const;
+export const FEATURES = [
+  "autoJoin",
+  "autoMaintenance",
+  "backups",
+  "archive",
+  "restore",
+  "recover",
+] as const;
 type Feature = (typeof FEATURES)[number];
 
 export const FAULTS = [
@@ -177,6 +185,11 @@ const NOT_IN_DIAGNOSIS_RUNS = [
   "throttles",
   "restore",
 ];
+/** With small values, these limits cause real problems, which `status` would rightly report. */
+const REAL_IN_DIAGNOSIS_RUNS: LimitValues = {
+  MAX_ARCHIVE_QUEUE_BYTES: undefined,
+  MIN_BUDGET_BYTES: undefined,
+};
 /**
  * If nothing compacts, the clients' history grows by about 30 MB a day. This quota lasts longer
  * than the four days that raise a warning, but not if an import is mistaken for growth.
@@ -230,6 +243,7 @@ export interface Plan {
   /** If not 0, the members are restored from a backup with this number of revisions. */
   readonly restoredRevisions: number;
   readonly options: Partial<MemberOptions>;
+  readonly limits: LimitSettings;
   readonly network: NetworkFaults;
   /** The possible outcomes of an unsynced write on power loss. */
   readonly fates: readonly Fate[];
@@ -250,6 +264,7 @@ export interface PlanOverrides {
   readonly faults?: readonly FaultKind[];
   readonly faultEveryMs?: number;
   readonly options?: Partial<MemberOptions>;
+  readonly limits?: LimitValues;
   /** Makes the run check `etcdctl status`. No run with other overrides does so by chance. */
   readonly diagnosis?: boolean;
   /** Replaces the incidents that such a run draws. */
@@ -271,12 +286,11 @@ export function drawPlan(seed: number, overrides: PlanOverrides = {}): Plan {
     quotaBackendBytes: DIAGNOSIS_QUOTA_BYTES,
     // A tiny budget would be a fault of its own, which keeps a new member from catching up.
     walCatchupBytes: undefined,
-    // So would a tiny queue, which overflows until continuous backup really is behind.
-    archiveQueueBytes: undefined,
     ...overrides.options,
   };
+  const limits = { ...REAL_IN_DIAGNOSIS_RUNS, ...overrides.limits };
   // `diagnosis` selects the light load of a long run.
-  const common = { diagnosis: true, without, members, options };
+  const common = { diagnosis: true, without, members, options, limits };
   if (checksDiagnosis)
     return { ...drawFrom(root, seed, { ...common, faults: [] }), checksDiagnosis };
   const timing = { durationMs: OUTAGE_RUN_MS, faultEveryMs: OUTAGE_FAULT_EVERY_MS };
@@ -343,18 +357,18 @@ function drawFrom(root: SimRandom, seed: number, overrides: PlanOverrides): Plan
         ? drawBackup(root.fork("backup"), features, isLong)
         : undefined,
       debtAllowanceBytes: root.fork("debt").pick([undefined, 200, 5000]),
-      // Only the calls of the "slowList" operation can stream.
-      maxInPlaceRangeBytes: 0,
-      ...root.fork("fairness").pick(FAIRNESS_OPTIONS),
-      archiveQueueBytes: root.fork("archive queue").pick([undefined, 2000]),
       walSegmentBytes: root.fork("segments").pick([4096, 16_384, 65_536, 1_048_576]),
-      ...drawCatchUp(root.fork("catch-up")),
+      walCatchupBytes: root.fork("catch-up").pick([undefined, undefined, 0, 100_000]),
       maxPlacementWaitMs:
         leaderPriorities.length > 0 ? root.fork("placement").pick(PLACEMENT_WAITS_MS) : undefined,
       ...(operations.includes("auth") && root.fork("root password").oneIn(3)
         ? { auth: { ...DEFAULT_AUTH, rootPassword: "root" } }
         : {}),
       ...overrides.options,
+    },
+    limits: {
+      seed: without.has("limits") ? undefined : seed,
+      values: { ...drawFavoredLimits(root.fork("favored limits")), ...overrides.limits },
     },
     network: drawNetwork(root.fork("network"), faults),
     // Garbled writes are excluded: they count as corruption, and the member would fail to start.
@@ -408,8 +422,6 @@ function drawBackup(
     keepCount: random.pick([0, 1, 3]),
     isContinuous: features.has("archive"),
     checkIntervalMs: 10_000,
-    maxBatchSegments: 2,
-    maxDirectoryFiles: 4,
   };
 }
 
@@ -445,14 +457,18 @@ function drawOperations(random: SimRandom, without: ReadonlySet<string>): Operat
   return [...all].filter((kind) => !without.has(kind));
 }
 
-/** Scales the bulk window and watch delivery to small values. */
-const FAIRNESS_OPTIONS: readonly Partial<MemberOptions>[] = [
-  {},
-  { bulkWindowBytes: 100 },
-  { watchLimits: { stepBudget: 1, sliceRecords: 2, writtenBytesPerStep: 100 } },
-  // Delivery takes no simulated time, so it is made to count as always behind.
-  { bulkWindowBytes: 40, watchLimits: { behindBytes: -1 } },
-];
+/** The paths behind these limits need particular values or combinations, which are rarely drawn. */
+function drawFavoredLimits(random: SimRandom): LimitValues {
+  const favored: readonly LimitValues[] = [
+    // Only the calls of the "slowList" operation can stream.
+    { MAX_IN_PLACE_BYTES: 0 },
+    { MAX_STARTUP_READ_BYTES: 1 },
+    { MAX_BATCH_SEGMENTS: 2, MAX_DIRECTORY_FILES: 4 },
+    // Delivery takes no simulated time, so it is made to count as always behind.
+    { SMALL_WRITE_BYTES: 40, BEHIND_BYTES: -1 },
+  ];
+  return Object.assign({}, ...favored.filter(() => random.oneIn(3)));
+}
 
 function drawOptions(
   random: SimRandom,
@@ -468,9 +484,6 @@ function drawOptions(
     preVote: !random.oneIn(4),
     snapshotCount: random.pick(isLogShort ? [1, 5, 20] : [5, 20, 100, 10_000]),
     snapshotCatchupEntries: random.pick(isLogShort ? [1, 5] : [1, 5, 50, 5000]),
-    snapshotBytes: random.pick([undefined, undefined, 2000, 20_000]),
-    catchupBytes: random.pick([undefined, undefined, 2000, 20_000]),
-    maxStartupReadBytes: random.pick([undefined, 1, 10_000]),
     maxSnapshots: random.pick([1, 2, 5]),
     maxWals: random.pick([1, 2, 5]),
     backendBatchIntervalMs: random.pick([5, 30, 100]),
@@ -480,15 +493,6 @@ function drawOptions(
     compactionSleepMs: random.pick([0, 10]),
     watchProgressNotifyMs: random.pick([isLong ? 10_000 : 150, 1000, 600_000]),
     leaseCheckpoint: random.oneIn(3),
-  };
-}
-
-/** Scales the limits of catching up from the WAL down to the size of simulated data. */
-function drawCatchUp(random: SimRandom): Partial<MemberOptions> {
-  return {
-    largeDatabaseBytes: random.pick([undefined, 0]),
-    walCatchupBytes: random.pick([undefined, undefined, 0, 100_000]),
-    maxUnappliedBytes: random.pick([undefined, 1, 5000]),
   };
 }
 

@@ -70,11 +70,11 @@ const WAL_CATCH_UP: PlanOverrides = {
     tickMs: 10,
     electionMs: 50,
     snapshotCount: 5,
-    catchupBytes: 1,
     snapshotCatchupEntries: 5000,
     quotaBackendBytes: 0,
     walCatchupBytes: undefined,
   },
+  limits: { MAX_CATCHUP_BYTES: 1, DEFAULT_RETAIN_BYTES: 1 },
 };
 
 export const mutants: readonly Mutant[] = [

@@ -24,7 +24,7 @@ export interface Command {
 }
 
 const OPTIONS =
-  /^(via|expect|keep|from|revision|lease|maxSnapshots|\w*[cC]atchupBytes|snapshot\w+|backend\w+|compaction\w+|strict\w+|\w+Ms|\w+Wals|preVote|keysPerStep|maxStartupReadBytes)=/;
+  /^(via|expect|keep|from|revision|lease|maxSnapshots|walCatchupBytes|snapshot\w+|backend\w+|compaction\w+|strict\w+|\w+Ms|\w+Wals|preVote|keysPerStep)=/;
 const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
 
 /**

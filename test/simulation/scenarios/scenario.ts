@@ -2,7 +2,7 @@
 // changes, so regression tests are written as scripts instead. Each line is one command, which must
 // complete within a minute of virtual time.
 //
-//   members 3 snapshotCount=5       start a cluster with these member options
+//   members 3 snapshotCount=5       start a cluster with these member options and LIMITS
 //   lead 1                          transfer leadership to member 1
 //   put a=1 [via=2] [expect=TEXT]   send a request, by default to the leader. TEXT is part of the
 //   del a, compact 3, get a=1       expected error, or "none" for no success within 2 s
@@ -50,6 +50,7 @@ import {
   encodeLeaseKeepAliveRequest,
 } from "../../../src/wire/generated/messages/rpc-lease.ts";
 import { FakeStream } from "../../support/fake-call.ts";
+import { overrideLimits } from "../../support/override-limits.ts";
 import { SimCluster } from "../cluster/cluster.ts";
 import { recover, runFinalChecks } from "../cluster/final-checks.ts";
 import { SimCall } from "../cluster/sim-call.ts";
@@ -196,6 +197,8 @@ export class Scenario {
   }
 
   #begin({ args, options }: Command): void {
+    const limits = args.slice(1).map((word) => word.split("="));
+    overrideLimits(Object.fromEntries(limits.map(([name, value]) => [name, Number(value)])));
     const cluster = new SimCluster(planOf(Number(args[0]), options));
     this.#cluster = cluster;
     this.#prepare(cluster);

@@ -30,6 +30,7 @@ const workloads: Readonly<Record<string, Workload>> = {
 
 const DURATION_SECONDS = 60;
 const KEY_BYTES = 256;
+/** @fixed The workload must match etcd's. */
 const VALUE_BYTES = 1024;
 
 /** The thresholds for passing: 90% of the target throughput, and these latencies. */
@@ -130,7 +131,10 @@ const scaleWorkloads: Readonly<Record<string, ScaleWorkload>> = {
   xl: { pairs: 3_000_000, clients: 1000 },
 };
 
-/** Size of a key-value pair: half key, half value. */
+/**
+ * Size of a key-value pair: half key, half value.
+ * @fixed The workload must match etcd's.
+ */
 const PAIR_BYTES = 1024;
 
 const MEMORY_METRIC = "process_resident_memory_bytes";

@@ -32,10 +32,17 @@ import { HpackDecoder } from "../hpack-decoder.ts";
 import { OutputBuffer } from "../output-buffer.ts";
 import { type CommonFields, RequestEncoder, type RequestHead } from "./request-encoder.ts";
 
-/** Flow-control windows that let large responses and snapshots arrive without pauses. */
+/**
+ * Flow-control windows that let large responses and snapshots arrive without pauses.
+ * @atLeast 65_536 It must exceed HTTP/2's initial window.
+ */
 const STREAM_WINDOW_BYTES = 4 << 20;
+/** @atLeast 65_536 It must exceed HTTP/2's initial window. */
 const CONNECTION_WINDOW_BYTES = 16 << 20;
-/** Limits a response's decoded headers, which may include a long error message. */
+/**
+ * Limits a response's decoded headers, which may include a long error message.
+ * @atLeast 1024 An ordinary response must fit.
+ */
 const MAX_HEADER_LIST_BYTES = 1 << 20;
 const MAX_CONTINUATION_FRAMES = 64;
 

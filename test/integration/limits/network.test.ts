@@ -1,0 +1,195 @@
+// Shrinks the limits of the code that the simulator replaces or leaves out: HTTP/2, TLS, the JSON
+// gateway, the peer transport, the real disk, the clients and the command lines. Three members and
+// their clients run in this process and use real sockets, and every way of reading the data must
+// return what was written.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { request } from "node:https";
+import { join } from "node:path";
+import { json } from "node:stream/consumers";
+import { type TestContext, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { bytes, text } from "../../../src/client/rpc/bytes.ts";
+import { Client } from "../../../src/client/rpc/client.ts";
+import { dial } from "../../../src/client/rpc/dial.ts";
+import { commandTree } from "../../../src/cmd/etcdctl/root.ts";
+import { runEtcdctl } from "../../../src/cmd/etcdctl/run.ts";
+import { runEtcdutl } from "../../../src/cmd/etcdutl/root.ts";
+import { startEtcd } from "../../../src/embed/start-etcd.ts";
+import { NodeClock } from "../../../src/io/node-clock.ts";
+import { NodeDisk } from "../../../src/io/node-disk.ts";
+import { setProgrammingErrorHandler } from "../../../src/io/task.ts";
+import { EventType, type KeyValue } from "../../../src/wire/generated/messages/kv.ts";
+import { SimRandom } from "../../simulation/sim-random.ts";
+import { MemoryConsole } from "../../support/fake-etcdctl.ts";
+import { type LimitValues, setLimits } from "../../support/limits.ts";
+import { CertificateAuthority } from "../../support/net/authority.ts";
+import { IS_FULL, scaled } from "../../support/scale.ts";
+import { SEED } from "../../support/seed.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
+
+const SEEDS = Number(process.env["SIM_SEEDS"] ?? scaled(2, 50));
+const FIRST_SEED = Number(process.env["SIM_FROM"] ?? (IS_FULL ? SEED : 1));
+const WRITERS = 3;
+const ALL = { key: bytes("/"), rangeEnd: bytes("0") };
+/** These limits reject or drop requests, and here every request must succeed. */
+const REAL_LIMITS: LimitValues = {
+  QUEUED_BYTES_SOFT_LIMIT: undefined,
+  "call-engine.ts:MAX_ATTEMPTS": undefined,
+  MAX_APPLY_BACKLOG: undefined,
+  MAX_PRIORITY_BACKLOG: undefined,
+  "admission.ts:MAX_UNCOMMITTED_BYTES": undefined,
+  MAX_WAITING_WRITES: undefined,
+  MAX_HELD_PROPOSALS: undefined,
+  MAX_POSTPONED_BYTES: undefined,
+  "stream-writer.ts:MAX_QUEUED_MESSAGES": undefined,
+  "stream-writer.ts:MAX_QUEUED_BYTES": undefined,
+};
+
+type Contents = Map<string, string>;
+
+const contentsOf = (kvs: readonly KeyValue[]): Contents =>
+  new Map(kvs.map(({ key, value }) => [text(key), text(value)]));
+
+for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++) {
+  test(`all interfaces agree under small limits (SIM_FROM=${seed})`, { timeout: 120_000 }, (t) =>
+    run(t, seed),
+  );
+}
+
+async function run(t: TestContext, seed: number): Promise<void> {
+  setLimits({ seed, values: REAL_LIMITS });
+  const errors: unknown[] = [];
+  setProgrammingErrorHandler((error) => errors.push(error));
+  const random = new SimRandom(seed);
+  const directory = temporaryDirectory("limits", t);
+  const ca = new CertificateAuthority(directory);
+  const { certFile, keyFile } = ca.issue("server");
+  const cluster = await startEtcd({
+    members: 3,
+    flags: [
+      `--cert-file=${certFile}`,
+      `--key-file=${keyFile}`,
+      "--heartbeat-interval=100",
+      "--election-timeout=2000",
+      "--snapshot-count=10",
+      `--snapshot-catchup-entries=${random.pick([2, 5000])}`,
+    ],
+    log: (line) => void (/error|panic|fatal/.test(line.level) && errors.push(line)),
+  });
+  const clients = cluster.endpoints.map(
+    (endpoint) => new Client({ endpoints: [endpoint], tls: { ca: ca.cert } }),
+  );
+  t.after(async () => {
+    for (const client of clients) client.close();
+    await cluster.stop();
+    assert.deepEqual(errors, []);
+  });
+
+  const expected: Contents = new Map();
+  const mirrors = [mirror(clients[0]!), mirror(clients[0]!), mirror(clients[1]!)];
+  await write(clients[0]!, expected, random);
+  const checkpoint = await clients[0]!.kv.range(ALL);
+  // The third member catches up from the log or from a snapshot.
+  await cluster.members[2]!.stop();
+  await write(clients[1]!, expected, random);
+  await cluster.members[2]!.start();
+  const { revision } = (await clients[1]!.kv.range(ALL)).header!;
+  mirrors.push(mirror(clients[1]!));
+
+  for (const [at, { kv }] of clients.entries()) {
+    const responses = await Promise.all([kv.range(ALL), kv.range(ALL), kv.rangeStreamed(ALL)]);
+    for (const { kvs } of responses) assert.deepEqual(contentsOf(kvs), expected);
+    assert.deepEqual(await readFromGateway(cluster.endpoints[at]!, ca), expected);
+  }
+  for (const contentsAt of mirrors) assert.deepEqual(await contentsAt(revision), expected);
+
+  const connection = [`--endpoints=${cluster.endpoints[0]}`, `--cacert=${ca.certFile}`];
+  const ctl = (...words: string[]) => etcdctl([...connection, "--command-timeout=60s", ...words]);
+  const sorted = await ctl("get", "/", "--prefix", "--sort-by=VALUE", "--print-value-only");
+  assert.deepEqual(sorted.trimEnd().split("\n"), [...expected.values()].sort());
+  await ctl("du");
+  await ctl("revert", "/", `--to-revision=${checkpoint.header!.revision}`, "--yes");
+  await ctl("compact", `${revision}`, "--physical");
+  await ctl("defrag");
+  const snapshot = join(directory, "snapshot.db");
+  const restored = join(directory, "restored");
+  await ctl("snapshot", "save", snapshot);
+  assert.deepEqual(contentsOf((await clients[0]!.kv.range(ALL)).kvs), contentsOf(checkpoint.kvs));
+  await etcdutl("snapshot", "restore", snapshot, `--data-dir=${restored}`);
+  await etcdutl("defrag", `--data-dir=${restored}`);
+  await etcdutl("doctor", restored);
+  const [live] = JSON.parse(await ctl("endpoint", "hashkv", "-w=json"));
+  const offline = JSON.parse(await etcdutl("hashkv", join(restored, "member/snap/db"), "-w=json"));
+  assert.equal(offline.hash, live.HashKV.hash);
+}
+
+/** Runs concurrent writers, each under its own prefix and with its own lease. */
+async function write({ kv, lease }: Client, expected: Contents, random: SimRandom): Promise<void> {
+  const writers = Array.from({ length: WRITERS }, async (_, writer) => {
+    const { id } = await lease.leaseGrant({ ttl: 600 });
+    for (let count = 0; count < 20; count++) {
+      const key = `/${writer}/${random.below(5)}/${random.below(5)}/key`;
+      if (random.oneIn(5)) {
+        await kv.deleteRange({ key: bytes(key), prevKv: true });
+        expected.delete(key);
+        continue;
+      }
+      const lengthBytes = 1 + random.below(random.pick([10, 10, 300, 300, 3000, 40_000]));
+      const value = Buffer.from(random.bytes(lengthBytes)).toString("hex");
+      await kv.put({ key: bytes(key), value: bytes(value), lease: id, prevKv: true });
+      expected.set(key, value);
+    }
+    await lease.leaseKeepAliveOnce(id);
+  });
+  await Promise.all(writers);
+}
+
+/** Watches the whole history. The watcher is not read until the returned function is called. */
+function mirror(client: Client): (revision: number) => Promise<Contents> {
+  const watcher = client.watcher({ ...ALL, startRevision: 1, prevKv: true });
+  return async (revision) => {
+    const contents: Contents = new Map();
+    for await (const { events } of watcher) {
+      for (const { type, kv, prevKv } of events) {
+        const key = text(kv!.key);
+        assert.equal(prevKv && text(prevKv.value), contents.get(key));
+        if (type === EventType.DELETE) contents.delete(key);
+        else contents.set(key, text(kv!.value));
+      }
+      if (events.at(-1)?.kv?.modRevision === revision) break;
+    }
+    return contents;
+  };
+}
+
+async function readFromGateway(endpoint: string, ca: CertificateAuthority): Promise<Contents> {
+  const call = request(`${endpoint}/v3/kv/range`, { method: "POST", ca: ca.cert, agent: false });
+  call.end(JSON.stringify({ key: btoa("/"), range_end: btoa("0") }));
+  const [response] = await once(call, "response");
+  const { kvs } = (await json(response)) as { kvs: { key: string; value: string }[] };
+  return new Map(kvs.map(({ key, value }) => [atob(key), atob(value)]));
+}
+
+async function etcdctl(words: readonly string[]): Promise<string> {
+  const console = new MemoryConsole();
+  const code = await runEtcdctl(commandTree(), words, {
+    console,
+    environment: {},
+    open: async (options) => dial(options),
+    sleep,
+    interrupted: () => new Promise(() => {}),
+    onStarted() {},
+    nowMs: () => performance.now(),
+  });
+  assert.equal(code, 0, `${words.join(" ")}: ${console.errors}`);
+  return console.output.toString();
+}
+
+async function etcdutl(...words: string[]): Promise<string> {
+  const console = new MemoryConsole();
+  const code = await runEtcdutl(words, { console, disk: new NodeDisk(), clock: new NodeClock() });
+  assert.equal(code, 0, `${words.join(" ")}: ${console.output}${console.errors}`);
+  return console.output.toString();
+}
