@@ -77,10 +77,7 @@ export class Model {
     }
     const more = limit > 0 && kvs.length > limit;
     if (more) kvs = kvs.slice(0, limit);
-    if (request.keysOnly) {
-      const lease = sortTarget === SortTarget.VALUE ? undefined : 0n;
-      kvs = kvs.map((kv) => ({ ...kv, value: NOTHING, lease: lease ?? kv.lease }));
-    }
+    if (request.keysOnly) kvs = kvs.map((kv) => ({ ...kv, value: NOTHING }));
     return { kvs, more, count, revision: current };
   }
 

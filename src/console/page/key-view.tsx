@@ -72,7 +72,7 @@ export function KeyView(props: { readonly name: string; readonly onWrite: () => 
     }
     return (
       <>
-        <Metadata kv={current} kvWithValue={kvWithValue} />
+        <Metadata kv={current} />
         <div class="toolbar">
           <Choice label="View" options={TABS} value={tab} onChange={setTab} />
           {canWrite.value && (
@@ -108,16 +108,12 @@ export function KeyView(props: { readonly name: string; readonly onWrite: () => 
   );
 }
 
-function Metadata(props: { readonly kv: KeyValue; readonly kvWithValue: KeyValue | undefined }) {
-  const { kv, kvWithValue } = props;
-  // `kv` comes from a keys-only read, which omits the lease (etcd #22209).
-  const isLoaded = kvWithValue?.key === kv.key && kvWithValue.mod_revision === kv.mod_revision;
-  const lease = kvWithValue?.lease === undefined ? "none" : hexId(kvWithValue.lease);
+function Metadata({ kv }: { readonly kv: KeyValue }) {
   const fields = {
     "Mod revision": kv.mod_revision,
     "Create revision": kv.create_revision,
     Version: kv.version,
-    Lease: isLoaded ? lease : "unknown",
+    Lease: kv.lease === undefined ? "none" : hexId(kv.lease),
   };
   return (
     <dl class="metadata">

@@ -77,7 +77,8 @@ export class Leases implements LeaseAttachments {
   readonly #records: RecordStore;
   readonly #minTtl: number;
   #leases = new ShardedMap<bigint, Lease>();
-  #leaseOf = new ShardedMap<number, Lease>();
+  /** The lease in each key's newest record, or only its ID if the lease was missing. */
+  #leaseOf = new ShardedMap<number, Lease | Pick<Lease, "id">>();
   #nonEmptyCount = 0;
 
   /** `minTtl` is the shortest time to live in seconds. */
@@ -171,8 +172,7 @@ export class Leases implements LeaseAttachments {
     this.listener?.checkpointed(lease);
   }
 
-  /** Returns the lease to which a key is attached. */
-  leaseOf(slot: number): Lease | undefined {
+  leaseOf(slot: number): Pick<Lease, "id"> | undefined {
     return this.#leaseOf.get(slot);
   }
 
@@ -183,25 +183,27 @@ export class Leases implements LeaseAttachments {
   attach(slot: number, id: bigint): void {
     const old = this.#leaseOf.get(slot);
     if (old !== undefined) {
-      if (old.id === id) return;
+      if (old.id === id && "keySlots" in old) return;
       this.detach(slot);
     }
-    const lease = id === 0n ? undefined : this.#leases.get(id);
+    if (id === 0n) return;
+    const lease = this.#leases.get(id);
+    this.#leaseOf.set(slot, lease ?? { id });
     // The lease may be unknown. Some databases contain keys whose lease was lost, and a put with
     // ignore_lease refers to that lease again.
     if (lease === undefined) return;
     if (lease.keySlots.size === 0) this.#nonEmptyCount++;
     lease.keySlots.set(slot, true);
     trackAttachment(lease, slot);
-    this.#leaseOf.set(slot, lease);
   }
 
   detach(slot: number): void {
     const lease = this.#leaseOf.get(slot);
     if (lease === undefined) return;
+    this.#leaseOf.delete(slot);
+    if (!("keySlots" in lease)) return;
     lease.keySlots.delete(slot);
     if (lease.keySlots.size === 0) this.#nonEmptyCount--;
-    this.#leaseOf.delete(slot);
   }
 
   #save(lease: Lease): void {

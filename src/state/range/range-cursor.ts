@@ -4,7 +4,7 @@
 
 import { latin1, writeLatin1 } from "../../base/latin1.ts";
 import { SortOrder, SortTarget } from "../../wire/generated/messages/rpc-kv.ts";
-import { type KeyValueView, writeKeyValueOf } from "../../wire/key-value.ts";
+import { KeyValueView, viewKeyValue, writeKeyValueOf } from "../../wire/key-value.ts";
 import type { RangeView } from "../../wire/kv-requests.ts";
 import type { KeyHistory } from "../mvcc/key-history.ts";
 import { KeyValueList } from "../mvcc/key-value-list.ts";
@@ -179,19 +179,30 @@ const CHUNK_BYTES = 16 * 1024;
 const FIRST_CHUNK_BYTES = 512;
 /** An upper bound on the tags, lengths and numbers of a KeyValue without a value. */
 const OVERHEAD_BYTES = 64;
+/** Scratch space, which is used only within a call. */
+const recordView = new KeyValueView();
 
 export class KeysOnlyEncoder {
   #bytes = new Uint8Array(0);
   #at = 0;
 
-  /** Appends a KeyValue built from index data. The index does not store the lease. */
-  push(
+  /**
+   * Appends the KeyValue of a record without reading the record. Returns false if its lease is not
+   * in memory. The caller must then load the record, and call `pushLoaded`.
+   */
+  tryPushFromMemory(
     kvs: KeyValueList,
-    key: string,
-    createRevision: number,
-    modRevision: number,
-    version: number,
-  ): void {
+    mvcc: Mvcc,
+    slot: number,
+    main: number,
+    sub: number,
+  ): boolean {
+    const lease = mvcc.leaseInMemory(slot, main, sub);
+    if (lease === undefined) return false;
+    const { history } = mvcc.index;
+    history.findNewest(slot);
+    const { foundCreateRevision, foundVersion } = history;
+    const key = mvcc.index.keyOf(slot);
     // The encoder needs the key as bytes, so write it temporarily into the same buffer, after the
     // space for the output.
     const start = this.#reserve(2 * key.length + OVERHEAD_BYTES);
@@ -200,14 +211,18 @@ export class KeysOnlyEncoder {
     const keyEnd = writeLatin1(key, target, keyStart);
     // biome-ignore format: twelve arguments are easier to read on two lines
     this.#at = writeKeyValueOf(
-      target, start, target, keyStart, keyEnd, createRevision, modRevision, version,
-      target, /* valueStart */ 0, /* valueEnd */ 0, /* lease */ 0n,
+      target, start, target, keyStart, keyEnd, foundCreateRevision, main, foundVersion,
+      target, /* valueStart */ 0, /* valueEnd */ 0, lease,
     );
     kvs.push(target, start, this.#at);
+    return true;
   }
 
-  /** Appends the KeyValue of a record without its value. `view` has offsets into `record`. */
-  pushWithoutValue(kvs: KeyValueList, record: Uint8Array, view: KeyValueView): void {
+  /** Appends the KeyValue of the record that was loaded last, without its value. */
+  pushLoaded(kvs: KeyValueList, { records }: Mvcc): void {
+    const record = records.foundBytes;
+    const view = recordView;
+    viewKeyValue(record, records.foundStart, records.foundEnd, view);
     const start = this.#reserve(view.keyEnd - view.keyStart + OVERHEAD_BYTES);
     const target = this.#bytes;
     // biome-ignore format: twelve arguments are easier to read on two lines
@@ -240,6 +255,7 @@ class RecordLoader {
   /** The KeyValues; complete once all are loaded. */
   readonly kvs: KeyValueList = new KeyValueList();
   readonly #mvcc: Mvcc;
+  readonly #keysOnlyEncoder: KeysOnlyEncoder | null;
   readonly #slots: number[] = [];
   readonly #mainRevisions: number[] = [];
   readonly #subRevisions: number[] = [];
@@ -251,7 +267,8 @@ class RecordLoader {
   #loadOrder: number[] | undefined;
   #next = 0;
 
-  constructor(mvcc: Mvcc) {
+  constructor(mvcc: Mvcc, { keysOnly }: RangeView) {
+    this.#keysOnlyEncoder = keysOnly ? new KeysOnlyEncoder() : null;
     this.#mvcc = mvcc;
   }
 
@@ -288,7 +305,9 @@ class RecordLoader {
 
   #load(budget: number): number {
     const count = this.#count;
-    if (this.#next === 0 && count >= MIN_SORTED_BATCH)
+    const encoder = this.#keysOnlyEncoder;
+    // A keys-only range reads few records, and its encoder can only append.
+    if (encoder === null && this.#next === 0 && count >= MIN_SORTED_BATCH)
       this.#loadOrder = this.#positionsByRevision();
     const { records } = this.#mvcc;
     let remainingBudget = budget;
@@ -297,11 +316,17 @@ class RecordLoader {
       const at = this.#loadOrder?.[this.#next] ?? this.#next;
       const main = this.#mainRevisions[at]!;
       const sub = this.#subRevisions[at]!;
+      if (encoder?.tryPushFromMemory(this.kvs, this.#mvcc, this.#slots[at]!, main, sub)) {
+        // The scan has already paid for this key.
+        this.#next++;
+        continue;
+      }
       if (this.#mvcc.verifiesRangeReads) this.#mvcc.loadVerifiedRecord(this.#slots[at]!, main, sub);
       else this.#mvcc.loadRecord(main, sub);
       this.#next++;
       const { foundBytes, foundStart, foundEnd } = records;
-      this.kvs.put(at, foundBytes, foundStart, foundEnd);
+      if (encoder === null) this.kvs.put(at, foundBytes, foundStart, foundEnd);
+      else encoder.pushLoaded(this.kvs, this.#mvcc);
       remainingBudget -= 1 + Math.floor((foundEnd - foundStart) / BYTES_PER_COST_UNIT);
     }
     return Math.max(1, remainingBudget);
@@ -329,7 +354,6 @@ class RecordLoader {
 
 export class RangeCursor extends KeyScan {
   readonly #loader: RecordLoader;
-  readonly #keysOnlyEncoder: KeysOnlyEncoder | null;
 
   constructor(
     mvcc: Mvcc,
@@ -339,8 +363,7 @@ export class RangeCursor extends KeyScan {
     newestRevision: number,
   ) {
     super(mvcc, bytes, view, result, newestRevision);
-    this.#loader = new RecordLoader(mvcc);
-    this.#keysOnlyEncoder = view.keysOnly ? new KeysOnlyEncoder() : null;
+    this.#loader = new RecordLoader(mvcc, view);
   }
 
   /** See `RangeReader.step`. */
@@ -365,23 +388,11 @@ export class RangeCursor extends KeyScan {
   }
 
   protected override onKeySelected(slot: number, history: KeyHistory): void {
-    const { foundMainRevision, foundSubRevision, foundCreateRevision, foundVersion } = history;
-    if (this.#keysOnlyEncoder === null) {
-      this.#loader.add(slot, foundMainRevision, foundSubRevision);
-      const { spaceUsage } = this.mvcc;
-      // Sizes are known only for each key's newest record, so older records add no load cost.
-      if (history.modRevision(slot) === foundMainRevision)
-        this.loadCost += spaceUsage.sizeOf(slot) / BYTES_PER_COST_UNIT;
-      return;
-    }
-    const key = this.mvcc.index.keyOf(slot);
-    this.#keysOnlyEncoder.push(
-      this.result.kvs,
-      key,
-      foundCreateRevision,
-      foundMainRevision,
-      foundVersion,
-    );
+    const { foundMainRevision, foundSubRevision } = history;
+    this.#loader.add(slot, foundMainRevision, foundSubRevision);
+    // Sizes are known only for each key's newest record, so older records add no load cost.
+    if (!this.view.keysOnly && history.modRevision(slot) === foundMainRevision)
+      this.loadCost += this.mvcc.spaceUsage.sizeOf(slot) / BYTES_PER_COST_UNIT;
   }
 
   #load(budget: number): number {

@@ -2,7 +2,12 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { AppliedState, bytes } from "../../../test/model/applied-state.ts";
 import { Errors } from "../../wire/errors.ts";
-import { encodeRangeRequest, SortOrder, SortTarget } from "../../wire/generated/messages/rpc-kv.ts";
+import {
+  decodeRangeResponse,
+  encodeRangeRequest,
+  SortOrder,
+  SortTarget,
+} from "../../wire/generated/messages/rpc-kv.ts";
 import { RangeView, viewRange } from "../../wire/kv-requests.ts";
 import { openRange, RangeResult } from "./range.ts";
 import { SizedRange } from "./sized-range.ts";
@@ -60,27 +65,75 @@ test("measuring a page visits only the page's keys, not the rest of the range", 
   sized.close();
 });
 
-test("keys-only responses have no lease, unless sorted by value", () => {
+test("keys-only responses have the lease that each key had at the revision", () => {
   const s = new AppliedState();
   s.grant(1n);
-  s.put("a", "2", { lease: 1n });
-  s.put("b", "1", { lease: 1n });
-  const byKey = s.kvs("a", "\0", { keysOnly: true });
-  assert.deepEqual(
-    byKey.map(({ value, lease, version }) => [value.length, lease, version]),
-    [
-      [0, 0n, 1],
-      [0, 0n, 1],
-    ],
-  );
-  const byValue = s.kvs("a", "\0", { keysOnly: true, sortTarget: SortTarget.VALUE });
-  assert.deepEqual(
-    byValue.map(({ key, value, lease }) => [String.fromCharCode(key[0]!), value.length, lease]),
-    [
-      ["b", 0, 1n],
-      ["a", 0, 1n],
-    ],
-  );
+  s.grant(2n);
+  s.put("a", "1", { lease: 1n });
+  s.put("b", "2", { lease: 1n });
+  s.put("c", "3");
+  s.put("a", "1");
+  s.put("c", "3", { lease: 2n });
+  for (const sortTarget of [SortTarget.KEY, SortTarget.CREATE, SortTarget.VALUE]) {
+    const leasesAt = (revision: number): string =>
+      s
+        .kvs("a", "\0", { keysOnly: true, sortTarget, revision })
+        .map(({ lease }) => lease)
+        .join();
+    assert.deepEqual([leasesAt(4), leasesAt(0)], ["1,1,0", "0,1,2"]);
+  }
+});
+
+test("a keys-only response has the lease of a key whose lease was lost", () => {
+  const s = new AppliedState();
+  const { mvcc } = s.state;
+  mvcc.begin();
+  mvcc.put(bytes("a"), 0, 1, bytes("v"), 0, 1, /* lease */ 7n);
+  mvcc.end();
+  for (const state of [s, s.restarted()]) {
+    assert.equal(state.kvs("a", "b", { keysOnly: true })[0]!.lease, 7n);
+  }
+  s.put("a", "v");
+  assert.equal(s.kvs("a", "b", { keysOnly: true })[0]!.lease, 0n);
+});
+
+test("a streamed keys-only range keeps its leases despite overwrites and cache misses", (t) => {
+  for (const sortTarget of [SortTarget.KEY, SortTarget.MOD]) {
+    const s = new AppliedState();
+    const { mvcc } = s.state;
+    s.grant(-1n);
+    for (const key of "abcdef") s.put(key, "v", { lease: -1n });
+    const request = encodeRangeRequest({
+      ...ALL,
+      keysOnly: true,
+      sortTarget,
+      limit: 5,
+      revision: 7,
+    });
+    const view = new RangeView();
+    viewRange(request, 0, request.length, view);
+    const copy = mvcc.records.copyRecords.bind(mvcc.records);
+    let readCount = 0;
+    const missEveryOther: typeof copy = (copies) =>
+      copies.count === 0 || (readCount++ % 2 === 1 && copy(copies));
+    t.mock.method(mvcc.records, "copyRecords", missEveryOther);
+
+    for (const key of "ac") s.put(key, "v");
+    const sized = new SizedRange(mvcc, request, view, () => {});
+    while (!sized.measure(100));
+    s.put("d", "v");
+    const chunks: Buffer[] = [];
+    while (!sized.areAllKeysSent) chunks.push(Buffer.from(sized.next(1000)));
+    sized.close();
+    const message = Buffer.concat(chunks);
+    assert.deepEqual([message.length, sized.total, sized.more], [sized.sizeBytes, 6, true]);
+    const found = decodeRangeResponse(message).kvs.map(
+      ({ key, lease }) => `${Buffer.from(key).toString()}${lease}`,
+    );
+    assert.equal(found.join(), "a-1,b-1,c-1,d-1,e-1");
+    // Only the superseded records were read, each after one miss.
+    assert.equal(readCount, 2 * (2 + 3));
+  }
 });
 
 test("keys-only responses may have many and long keys", () => {

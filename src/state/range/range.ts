@@ -8,9 +8,9 @@
 // `range` runs to completion. `openRange` is incremental, for ranges that would block the event
 // loop.
 //
-// Three etcd quirks are preserved: the limit is applied before sorting if the sort order is NONE;
-// `count` ignores the limit and the filters; and keys-only responses come from the index, so they
-// have no lease.
+// Two etcd quirks are preserved: the limit is applied before sorting if the sort order is NONE, and
+// `count` ignores the limit and the filters. Keys-only responses include the lease, as in etcd 3.6.
+// etcd 3.7 omits it (etcd issue 22209), which breaks Vitess's locks.
 
 import type { Job } from "../../base/job.ts";
 import type { RangeView } from "../../wire/kv-requests.ts";

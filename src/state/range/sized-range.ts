@@ -6,8 +6,9 @@
 //            the response's `count`
 //   next     scan again and encode as many KeyValues as the caller has space for
 //
-// Both passes read the same revision, which is pinned against compaction. Measuring never touches
-// the disk, because the key index has the size of every record.
+// Both passes read the same revision, which is pinned against compaction. Measuring does not touch
+// the disk, because the key index has the size of every record. The exception is a keys-only range,
+// in which both passes read the records that have been superseded, to find their leases.
 //
 // Cached records are copied on the spot, which takes the least CPU time. From the first cache miss
 // on, `next` only lays out the KeyValues, and they are read in the background (read-ahead.ts).
@@ -20,15 +21,19 @@ import { latin1, writeLatin1 } from "../../base/latin1.ts";
 import { COPY_BATCH_BYTES } from "../../storage/background-copier.ts";
 import { MAX_COPIES, RecordCopies } from "../../storage/record-copies.ts";
 import { REVISION_BYTES } from "../../storage/schema.ts";
-import { SortTarget } from "../../wire/generated/messages/rpc-kv.ts";
-import { sizeKeyValueOf, writeKeyValueOf } from "../../wire/key-value.ts";
+import {
+  KeyValueView,
+  sizeKeyValueOf,
+  viewKeyValue,
+  writeKeyValueOf,
+} from "../../wire/key-value.ts";
 import type { RangeView } from "../../wire/kv-requests.ts";
 import { KVS_TAG } from "../../wire/kv-responses.ts";
 import { sizeDelimited, writeUint32 } from "../../wire/protobuf/writer.ts";
 import { decodeRangeEnd, type Mvcc, type RangeSource } from "../mvcc/mvcc.ts";
 import { rememberCount, rememberedCount } from "./page-counts.ts";
 import { RangeResult } from "./range.ts";
-import { isKeyOrder, passesFilters } from "./range-cursor.ts";
+import { BYTES_PER_COST_UNIT, isKeyOrder, passesFilters } from "./range-cursor.ts";
 import { type RangePosition, ReadAhead } from "./read-ahead.ts";
 import { SortedCursor } from "./sorted-cursor.ts";
 
@@ -38,6 +43,12 @@ import { SortedCursor } from "./sorted-cursor.ts";
  */
 const slots = new Uint32Array(MAX_COPIES);
 const scratchCopies = new RecordCopies();
+const leaseRecord = new RecordCopies();
+const leaseView = new KeyValueView();
+/** The cost at which a step stops reading records for their leases: 250 small ones, or 1 MB. */
+const MAX_LEASE_READ_COST = 1000;
+/** Reading a small record costs as much as visiting this number of keys. */
+const RECORD_READ_COST = 4;
 /**
  * The number of extra keys to look up beyond those that are expected to fit, because values vary in
  * size.
@@ -73,16 +84,15 @@ export class SizedRange {
   #sentKeys = 0;
   #readAhead: ReadAhead | undefined;
   #isOpen = true;
+  /** The result of `#tryFindLease`, and the cost of the records that it has read in this step. */
+  #foundLease = 0n;
+  #leaseReadCost = 0;
   readonly #onAbort: () => void;
   /** True when the total is known from the start, so that `measure` may end at the limit. */
   readonly #isTotalKnown: boolean;
 
-  /**
-   * Reports whether a request can be streamed: a multi-key range that is not count-only. Keys-only
-   * responses are encoded from the index, which lacks the leases that a sort by value includes.
-   */
+  /** Reports whether a request can be streamed: a multi-key range that is not count-only. */
   static supports(view: RangeView): boolean {
-    if (view.keysOnly && view.sortTarget === SortTarget.VALUE) return false;
     return !view.countOnly && view.rangeEndStart !== view.rangeEndEnd;
   }
 
@@ -136,6 +146,7 @@ export class SizedRange {
 
   /** Measures about `budget` keys. Returns true when done. Closes the range if it throws. */
   measure(budget: number): boolean {
+    this.#leaseReadCost = 0;
     try {
       const { sorted } = this;
       return sorted === undefined ? this.#measureSome(budget) : this.#measureSorted(sorted, budget);
@@ -151,7 +162,11 @@ export class SizedRange {
     while (this.#nextKey !== undefined && remaining > 0) {
       const limit = Math.min(slots.length, remaining, this.#keysStillNeeded());
       const count = index.collect(this.#nextKey, this.#endKey, slots, limit);
-      for (let at = 0; at < count; at++) this.#measureOne(slots[at]!);
+      for (let at = 0; at < count; at++) {
+        if (this.#tryMeasureOne(slots[at]!)) continue;
+        this.#nextKey = index.keyOf(slots[at]!);
+        return false;
+      }
       remaining -= count;
       const isEnd = count < limit || this.#keysStillNeeded() === 0;
       // Appending a zero byte gives the smallest key that sorts after the last one visited.
@@ -174,6 +189,7 @@ export class SizedRange {
     for (; this.keyCount < end; this.keyCount++) {
       const slot = sorted.slots[this.keyCount]!;
       assert(this.#find(slot), "a sorted key no longer exists at its revision", slot);
+      if (!this.#tryFindLease(slot)) break;
       this.sizeBytes += 1 + sizeDelimited(this.#sizeOfFound(slot));
     }
     ({ total: this.total, more: this.more } = sorted.result);
@@ -247,12 +263,14 @@ export class SizedRange {
   #planCopies(copies: RecordCopies, maxBytes: number): number {
     const slotCount = this.#collectUnplanned(this.#keyCountToLookUp(maxBytes));
     let { count } = this.#planned;
+    this.#leaseReadCost = 0;
     let used = 0;
     let at = 0;
     for (; at < slotCount && count < this.keyCount; at++) {
       const slot = slots[at]!;
       if (!this.#find(slot)) continue;
       if (count >= this.#sentKeys) {
+        if (!this.#tryFindLease(slot)) break;
         const size = this.#sizeOfFound(slot);
         const fieldSize = 1 + sizeDelimited(size);
         if (used + fieldSize > maxBytes) {
@@ -300,34 +318,67 @@ export class SizedRange {
     return passesFilters(this.#request, history.foundMainRevision, history.foundCreateRevision);
   }
 
-  #measureOne(slot: number): void {
+  /** Returns false if the key has to be measured in a later step. */
+  #tryMeasureOne(slot: number): boolean {
     const { index } = this.#mvcc;
     const { history } = index;
-    if (!history.find(slot, this.#revision)) return;
-    this.#seenKeys++;
+    if (!history.find(slot, this.#revision)) return true;
     const { foundMainRevision, foundCreateRevision } = history;
-    if (this.more || !passesFilters(this.#request, foundMainRevision, foundCreateRevision)) return;
+    const isMatch =
+      !this.more && passesFilters(this.#request, foundMainRevision, foundCreateRevision);
+    if (isMatch && !this.#tryFindLease(slot)) return false;
+    this.#seenKeys++;
+    if (!isMatch) return true;
     this.more = this.#nextPage !== undefined;
-    if (this.more) return;
+    if (this.more) return true;
     this.sizeBytes += 1 + sizeDelimited(this.#sizeOfFound(slot));
     if (++this.keyCount === this.#request.limit) {
       this.#nextPage = { key: `${index.keyOf(slot)}\0`, count: this.#seenKeys };
     }
+    return true;
   }
 
   /**
-   * Returns the encoded size of the KeyValue that the last `history.find` found.
+   * In a keys-only range, sets `#foundLease` for the record that the last `history.find` found.
+   * Returns false if the step must end, because of a cache miss or because it has read enough.
    */
+  #tryFindLease(slot: number): boolean {
+    if (!this.#request.keysOnly) return true;
+    const { foundMainRevision, foundSubRevision } = this.#mvcc.index.history;
+    let lease = this.#mvcc.leaseInMemory(slot, foundMainRevision, foundSubRevision);
+    if (lease === undefined) {
+      if (this.#leaseReadCost >= MAX_LEASE_READ_COST) return false;
+      const size = this.#storedSizeOfFound(slot);
+      leaseRecord.reset(size);
+      leaseRecord.add(foundMainRevision, foundSubRevision, size, /* offset */ 0);
+      if (!this.#mvcc.records.copyRecords(leaseRecord)) return false;
+      this.#leaseReadCost += RECORD_READ_COST + size / BYTES_PER_COST_UNIT;
+      viewKeyValue(leaseRecord.bytes, 0, size, leaseView);
+      lease = leaseView.lease;
+    }
+    this.#foundLease = lease;
+    return true;
+  }
+
+  /** Returns the size in the response of the KeyValue for which `#tryFindLease` last succeeded. */
   #sizeOfFound(slot: number): number {
+    if (!this.#request.keysOnly) return this.#storedSizeOfFound(slot);
+    const { index } = this.#mvcc;
+    const { foundCreateRevision, foundMainRevision, foundVersion } = index.history;
+    return sizeKeyValueOf(
+      index.keyOf(slot).length,
+      foundCreateRevision,
+      foundMainRevision,
+      foundVersion,
+      /* valueLength */ 0,
+      this.#foundLease,
+    );
+  }
+
+  #storedSizeOfFound(slot: number): number {
     const { index, spaceUsage } = this.#mvcc;
     const { history } = index;
-    const { foundCreateRevision, foundMainRevision, foundVersion } = history;
-    if (this.#request.keysOnly) {
-      const keyLength = index.keyOf(slot).length;
-      // The value is empty (length 0), and the lease is omitted (0n).
-      return sizeKeyValueOf(keyLength, foundCreateRevision, foundMainRevision, foundVersion, 0, 0n);
-    }
-    const isNewest = history.modRevision(slot) === foundMainRevision;
+    const isNewest = history.modRevision(slot) === history.foundMainRevision;
     // Both sizes include the record's database key, which is a revision.
     return (isNewest ? spaceUsage.sizeOf(slot) : history.foundSizeBytes) - REVISION_BYTES;
   }
@@ -351,11 +402,10 @@ export class SizedRange {
     const key = index.keyOf(slot);
     const keyBytes = keyScratch(key.length);
     writeLatin1(key, keyBytes, 0);
-    // The last four arguments are an empty value and no lease.
     // biome-ignore format: twelve arguments are easier to read on two lines
     writeKeyValueOf(
       bytes, start, keyBytes, 0, key.length, foundCreateRevision, foundMainRevision, foundVersion,
-      keyBytes, 0, 0, 0n,
+      keyBytes, /* valueStart */ 0, /* valueEnd */ 0, this.#foundLease,
     );
   }
 

@@ -1,9 +1,24 @@
 // Formats a response for comparison, without the parts that always differ between two servers: IDs,
-// terms and remaining TTLs.
+// terms, remaining TTLs, and the leases in keys-only ranges.
 
 import type { CallEngine } from "../../../src/client/rpc/call-engine.ts";
 import { decodeResponseHeader } from "../../../src/wire/generated/messages/rpc.ts";
+import {
+  decodeRangeRequest,
+  decodeRangeResponse,
+  encodeRangeResponse,
+  type RangeRequest,
+  type RangeResponse,
+  SortTarget,
+} from "../../../src/wire/generated/messages/rpc-kv.ts";
 import { decodeLeaseTimeToLiveResponse } from "../../../src/wire/generated/messages/rpc-lease.ts";
+import {
+  decodeTxnRequest,
+  decodeTxnResponse,
+  encodeTxnResponse,
+  type TxnRequest,
+  type TxnResponse,
+} from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { RpcError } from "../../../src/wire/status.ts";
 import type { Call } from "./requests.ts";
 
@@ -24,12 +39,48 @@ export async function describeCall(caller: CallEngine, { path, message }: Call):
   } as const;
   try {
     const response = await caller.unary(method, message, { timeoutMs: CALL_TIMEOUT_MS });
-    return path.endsWith(TIME_TO_LIVE) ? timeToLiveText(response) : responseText(response);
+    return path.endsWith(TIME_TO_LIVE)
+      ? timeToLiveText(response)
+      : responseText(withoutKeysOnlyLeases({ path, message }, response));
   } catch (error) {
     if (!(error instanceof RpcError)) throw error;
     const text = UNMARSHAL_ERROR.test(error.message) ? "unreadable" : error.message;
     return `code ${error.code}: ${text}`;
   }
+}
+
+/**
+ * etcd 3.7 omits these leases (etcd issue 22209), and Quorate returns them as etcd 3.6 does. A
+ * response without any is returned byte for byte.
+ */
+function withoutKeysOnlyLeases({ path, message }: Call, bytes: Uint8Array): Uint8Array {
+  if (path.endsWith("KV/Range")) {
+    const response = decodeRangeResponse(bytes);
+    if (clearLeases(decodeRangeRequest(message), response)) return encodeRangeResponse(response);
+  } else if (path.endsWith("KV/Txn")) {
+    const response = decodeTxnResponse(bytes);
+    if (clearTxnLeases(decodeTxnRequest(message), response)) return encodeTxnResponse(response);
+  }
+  return bytes;
+}
+
+/** Returns true if it has changed the response. */
+function clearLeases({ keysOnly, sortTarget }: RangeRequest, { kvs }: RangeResponse): boolean {
+  if (!keysOnly || sortTarget === SortTarget.VALUE) return false;
+  const leased = kvs.filter(({ lease }) => lease !== 0n);
+  for (const kv of leased) kv.lease = 0n;
+  return leased.length > 0;
+}
+
+function clearTxnLeases(request: TxnRequest, { succeeded, responses }: TxnResponse): boolean {
+  const changes = (succeeded ? request.success : request.failure).map(
+    ({ requestRange, requestTxn }, at) => {
+      const { responseRange, responseTxn } = responses[at] ?? {};
+      if (requestRange && responseRange) return clearLeases(requestRange, responseRange);
+      return requestTxn && responseTxn && clearTxnLeases(requestTxn, responseTxn);
+    },
+  );
+  return changes.includes(true);
 }
 
 function responseText(response: Uint8Array): string {
