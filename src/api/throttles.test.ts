@@ -299,3 +299,24 @@ test("throttles and prefix quotas can be changed while the backend quota is exha
   assert.equal(put(`${THROTTLE_PREFIX}large`, "x".repeat(20_000)), Errors.NoSpace.message);
   assert.equal(harness.put(RUNAWAY), Errors.NoSpace.message);
 });
+
+test("puts under the control prefix exceed the backend quota only by a bounded amount", () => {
+  const harness = new Harness(1, { quotaBackendBytes: 1, autoMaintenance: "off" });
+  const countAccepted = (keyOf: (n: number) => string): number => {
+    for (let n = 0; n < 300; n++) {
+      const request = encodePutRequest({ key: Buffer.from(keyOf(n)), value: Buffer.alloc(4000) });
+      const { error } = harness.call(Paths.KV.Put, request, OPERATOR, 1);
+      if (error?.message === Errors.NoSpace.message) return n;
+    }
+    return Number.POSITIVE_INFINITY;
+  };
+  assert.equal(
+    countAccepted((n) => `quorate.io/other/${n}`),
+    0,
+  );
+  // Both new keys and history count, and one kind of setting cannot block the other.
+  for (const keyOf of [(n: number) => `${QUOTA_KEY_PREFIX}${n}/a`, () => `${THROTTLE_PREFIX}a`]) {
+    const count = countAccepted(keyOf);
+    assert.ok(count > 250 && count < 265, `${count} puts were accepted`);
+  }
+});

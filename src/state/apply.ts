@@ -251,7 +251,8 @@ const MAX_SETTING_PUT_BYTES = 4096;
 
 /**
  * Reports whether a request puts a setting, such as a throttle. A setting may exceed the backend
- * quota, because it is how an operator stops the client that has filled the database.
+ * quota, because it is how an operator stops the client that has filled the database. Admission
+ * control limits by how much (server/admission/control-keys.ts).
  */
 export function isSettingPut(field: number, data: Uint8Array, start: number, end: number): boolean {
   if (field !== RequestField.Put || end - start > MAX_SETTING_PUT_BYTES) return false;

@@ -8,6 +8,8 @@
 
 import { CONTROL_PREFIX, isControlKey } from "../../base/control-prefix.ts";
 import { latin1 } from "../../base/latin1.ts";
+import { Column } from "../../state/accounting/prefix-tree.ts";
+import { isSettingPut } from "../../state/apply.ts";
 import type { AuthInfo } from "../../state/auth/permissions.ts";
 import { decodeRangeEnd } from "../../state/mvcc/mvcc.ts";
 import type { State } from "../../state/state.ts";
@@ -17,6 +19,8 @@ import { RequestField } from "../../wire/internal-raft-request.ts";
 import { DeleteView, PutView, viewDelete, viewPut } from "../../wire/kv-requests.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { OpField, TxnCursor } from "../../wire/txn-cursor.ts";
+import { QUOTA_KEY_PREFIX } from "./quota-keys.ts";
+import { THROTTLE_PREFIX } from "./throttle-keys.ts";
 
 /** The first key after all control keys. "0" is the character after "/". */
 const CONTROL_END = "quorate.io0";
@@ -25,6 +29,14 @@ const CONTROL_END = "quorate.io0";
  * the number of settings that a member reads.
  */
 const MAX_KEYS_EXAMINED = 1024;
+
+/**
+ * The space that each kind of setting, including its history, may use regardless of the backend
+ * quota. It is enough for thousands of changes.
+ */
+const MAX_EXEMPT_SETTING_BYTES = 1 << 20;
+const SETTING_PREFIXES = [THROTTLE_PREFIX, QUOTA_KEY_PREFIX];
+const SIZE_COLUMNS = [Column.LiveBytes, Column.HistoryBytes];
 
 /** The client that renews a lease decides when its keys are deleted, and it need not be root. */
 export const controlKeyWithLease: RpcError = new RpcError(
@@ -74,6 +86,17 @@ export class ControlKeys {
       default:
         return null;
     }
+  }
+
+  /** Reports whether the request puts a setting that may pass a full backend quota and NOSPACE. */
+  isExemptFromQuota(field: number, bytes: Uint8Array, start: number, end: number): boolean {
+    if (!isSettingPut(field, bytes, start, end)) return false;
+    viewPut(bytes, start, end, put);
+    const key = latin1(bytes, put.keyStart, put.keyEnd);
+    const prefix = SETTING_PREFIXES.find((candidate) => key.startsWith(candidate));
+    if (prefix === undefined) return false;
+    const usedBytes = this.#state.mvcc.spaceUsage.tree.sumUnder(prefix, SIZE_COLUMNS) ?? 0;
+    return usedBytes < MAX_EXEMPT_SETTING_BYTES;
   }
 
   #checkTxn(
