@@ -130,7 +130,7 @@ function rangesView(timelines: readonly Timeline[]): View {
 
 export const listCommand: CommandBody<UtlSession> = {
   long: `Lists the revisions and times that can be restored. The command reads only names, so it needs no
-decryption key. To find missing or corrupted files, use "backup verify".
+decryption key. To find corrupted files, use "backup verify".
 
 Each row is a range of restorable revisions. If a row shows no end time, --to-time cannot select a
 point in that range, so use --to-revision. MEMBERS counts the members whose files are at this
@@ -145,7 +145,9 @@ ${LOCATION_HELP}`,
     session.checkOutputFormat();
     const { openDestination } = await import("../../daemon/backup/destination.ts");
     const source = await openDestination({ location });
-    const timelines = await readCatalog(source, warnAboutFile.bind(null, session));
+    const timelines = await readCatalog(source, warnAboutFile.bind(null, session), {
+      trustsSummaries: false,
+    });
     if (timelines.length === 0) throw new Error("found no backups at this location");
     session.show(rangesView(timelines));
     for (const { id, backups } of timelines) {

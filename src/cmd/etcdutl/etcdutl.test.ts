@@ -1,14 +1,19 @@
 import assert from "node:assert/strict";
+import { mkdirSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { describe, it } from "node:test";
 import { gzipSync } from "node:zlib";
 import { SimDisk } from "../../../test/simulation/sim-disk.ts";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { MemoryConsole } from "../../../test/support/fake-etcdctl.ts";
+import { temporaryDirectory } from "../../../test/support/temporary-directory.ts";
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import { NodeClock } from "../../io/node-clock.ts";
+import { directoryName } from "../../server/backup/archive-layout.ts";
+import { backupName } from "../../server/backup/backup-files.ts";
+import { segmentName } from "../../server/backup/segment.ts";
 import { Backend } from "../../storage/backend.ts";
 import { openDatabase } from "../../storage/backup/backup.ts";
 import { Bucket, MetaKey } from "../../storage/schema.ts";
@@ -274,4 +279,28 @@ describe("a compressed snapshot", () => {
     assert.equal(await harness.run("snapshot", "status", "/s.db.gz"), 1);
     assert.match(harness.err, /the file is truncated or corrupted/);
   });
+});
+
+it("backup list ends a range at a gap inside a summarized directory", async (t) => {
+  const root = temporaryDirectory("backup-list", t);
+  const timeline = "5f0c2a91be47";
+  const unixMs = Date.UTC(2026, 0, 1);
+  const span = (fromIndex: number, toIndex: number) => {
+    const times = { fromMs: unixMs + 1000 * fromIndex, toMs: unixMs + 1000 * toIndex };
+    return { timeline, chainStart: 0, term: 2, fromIndex, toIndex, revision: toIndex, ...times };
+  };
+  const base = { timeline, index: 10, checksum: 0 };
+  writeFileSync(`${root}/${backupName("c-1-", { unixMs, revision: 10, keyCount: 1, base })}`, "");
+  for (const number of [1, 2, 3]) {
+    const first = 10 * number;
+    const previous = number > 1 ? span(first - 10, first) : undefined;
+    const directory = `${root}/archive/c-1/${directoryName({ timeline, number, previous })}`;
+    mkdirSync(directory, { recursive: true });
+    for (let index = first; index < first + 10; index++) {
+      if (index !== 25) writeFileSync(`${directory}/${segmentName(span(index, index + 1))}`, "");
+    }
+  }
+  const harness = new Harness();
+  await harness.run("backup", "list", root);
+  assert.match(harness.out, / 10-25 /);
 });

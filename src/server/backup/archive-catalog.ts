@@ -91,10 +91,14 @@ const NAME_RESOLUTION_MS = 1000;
  * Lists a destination's backups and runs by timeline, ignoring unrelated files. Calls
  * `onBadFile` for the first file that looks like a backup but has an unknown name format, because
  * such files may hold the newest data.
+ *
+ * A summary describes a directory as it was written. To see which files have been lost since, turn
+ * off `trustsSummaries`, which costs one listing per directory.
  */
 export async function readCatalog(
   source: ArchiveSource,
   onBadFile?: OnBadFile,
+  { trustsSummaries = true }: { readonly trustsSummaries?: boolean } = {},
 ): Promise<Timeline[]> {
   const unrecognized: string[] = [];
   const timelines = new Map<string, Timeline>();
@@ -116,7 +120,7 @@ export async function readCatalog(
   for (const owner of await source.list(ARCHIVE_DIRECTORY)) {
     const [, clusterId, memberId = ""] = OWNER_IDS.exec(owner) ?? [];
     if (clusterId === undefined) continue;
-    const member = { memberId, root: `${ARCHIVE_DIRECTORY}/${owner}` };
+    const member = { memberId, root: `${ARCHIVE_DIRECTORY}/${owner}`, trustsSummaries };
     for (const run of await readRuns(source, member, unrecognized)) {
       timelineOf(run.timeline, clusterId).runs.push(run);
     }
@@ -133,7 +137,7 @@ export async function readCatalog(
 /** Returns a member's runs, and adds the paths with an unknown format to `unrecognized`. */
 async function readRuns(
   source: ArchiveSource,
-  { memberId, root }: { readonly memberId: string; readonly root: string },
+  { memberId, root, trustsSummaries }: { memberId: string; root: string; trustsSummaries: boolean },
   unrecognized: string[],
 ): Promise<Run[]> {
   const directories = (await source.list(root)).flatMap((name) => {
@@ -145,7 +149,8 @@ async function readRuns(
   for (const [at, { name, timeline }] of directories.entries()) {
     const directory = `${root}/${name}`;
     // Retention deletes files from a timeline's oldest directory, so its summary is outdated.
-    const summary = runs.at(-1)?.timeline === timeline ? summaryOf(directories, at) : undefined;
+    const isTrusted = trustsSummaries && runs.at(-1)?.timeline === timeline;
+    const summary = isTrusted ? summaryOf(directories, at) : undefined;
     const found = summary ? [summary] : runsOf(await listFiles(source, directory, unrecognized));
     for (const run of found) runs.push({ ...run, memberId, directory });
   }

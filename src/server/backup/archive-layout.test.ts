@@ -211,7 +211,7 @@ function counting(bucket: SimBucket) {
   return { counts, source };
 }
 
-test("listing a year takes at most twice the requests and segment names of one day", async () => {
+test("the catalog of a year takes at most twice the requests and segment names of one day", async () => {
   const costOf = async (days: number) => {
     const { counts, source } = counting(syntheticArchive(days));
     const [range, ...others] = recoverableRanges((await readCatalog(source))[0]!);
