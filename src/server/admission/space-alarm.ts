@@ -30,6 +30,8 @@ export class SpaceAlarm {
   readonly #deps: SpaceAlarmDeps;
   #isRaising = false;
   #isDisarming = false;
+  /** The alarms that `suspend` has proposed to raise again, until that is applied. */
+  readonly #resuming = new Set<AlarmMember>();
   /** The requests to reject once the alarm is raised. */
   readonly #rejected: Waiter[] = [];
 
@@ -43,7 +45,7 @@ export class SpaceAlarm {
    * find it on any member.
    */
   raise(request?: Waiter): void {
-    if (!this.#isRaising && !this.isActive) this.#deps.tasks.spawn("raise NOSPACE", this.#raise());
+    if (!this.#isRaising && !this.#isActive) this.#deps.tasks.spawn("raise NOSPACE", this.#raise());
     if (request === undefined) return;
     if (this.#isRaising) this.#rejected.push(request);
     else request.fail(Errors.NoSpace);
@@ -67,7 +69,12 @@ export class SpaceAlarm {
     }
   }
 
-  get isActive(): boolean {
+  /** True if a put that is proposed now would meet the alarm, unless `suspend` is called first. */
+  get blocksNextPut(): boolean {
+    return this.#isActive || this.#resuming.size > 0;
+  }
+
+  get #isActive(): boolean {
     return this.#deps.state.alarms.isActive(AlarmType.NOSPACE);
   }
 
@@ -79,7 +86,7 @@ export class SpaceAlarm {
    */
   suspend(): void {
     const { state, tasks } = this.#deps;
-    for (const alarm of state.alarms.list(AlarmType.NOSPACE)) {
+    for (const alarm of [...state.alarms.list(AlarmType.NOSPACE), ...this.#resuming]) {
       if (state.members.find(alarm.memberID) === undefined) continue;
       tasks.spawn("suspend NOSPACE", attempt(this.#disarmBriefly(alarm)));
     }
@@ -95,7 +102,13 @@ export class SpaceAlarm {
       );
     const disarmed = (yield* propose(AlarmAction.DEACTIVATE)).alarms;
     // Something else may have disarmed it first, and then it has to stay disarmed.
-    if (disarmed.length > 0) yield* propose(AlarmAction.ACTIVATE);
+    if (disarmed.length === 0) return;
+    this.#resuming.add(alarm);
+    try {
+      yield* propose(AlarmAction.ACTIVATE);
+    } finally {
+      this.#resuming.delete(alarm);
+    }
   }
 
   /**
