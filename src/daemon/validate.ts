@@ -23,8 +23,13 @@ import {
   RevocationList,
   revocationError,
 } from "../net/tls/certificate-checks.ts";
-import { leadsTo, readCertificates } from "../net/tls/chains.ts";
+import { leadsTo, readCertificates, subjectText } from "../net/tls/chains.ts";
+import { contextOptions } from "../net/tls/context.ts";
+import type { TlsOptions } from "../net/tls/options.ts";
 import { readTlsFile } from "../net/tls/read-tls-file.ts";
+import { tlsErrorText } from "../net/tls/tls-error-text.ts";
+import { trialHandshake } from "../net/tls/trial-handshake.ts";
+import { namesakesOf, rivalsOf } from "../net/tls/trust-store.ts";
 import { isS3Location } from "../server/backup/backup-store.ts";
 import { memberPaths } from "../storage/data-dir.ts";
 import { hasSecureClientUrl } from "./config/port-tls.ts";
@@ -56,8 +61,8 @@ export async function validate(deps: ConfigDeps): Promise<number> {
     await checkAddresses(loaded.config, findings);
     await checkDataDirectory(loaded, findings);
     checkOutputs(loaded.config, findings);
-    checkClientCertificate(loaded.config, findings);
-    checkPeerCertificates(loaded.config, findings);
+    await checkClientCertificate(loaded.config, findings);
+    await checkPeerCertificates(loaded.config, findings);
   } catch (error) {
     if (!(error instanceof StartupAborted)) throw error;
     // --help or --version.
@@ -226,21 +231,31 @@ function accessError(path: string): string | undefined {
 
 // Certificates. Loading the configuration has already parsed the files and matched the keys.
 
-function checkClientCertificate(config: EtcdConfig, findings: Findings): void {
+async function checkClientCertificate(config: EtcdConfig, findings: Findings): Promise<void> {
   const { certFile, trustedCaFile } = config.tls;
   if (certFile === "" || !hasSecureClientUrl(config)) return;
   checkDates(certFile, trustedCaFile, findings);
   // This is not an error, because clients may use other names than the advertised ones.
   for (const reason of hostErrors(certFile, config.advertiseClientUrls))
     findings.warnings.add(reason);
+  if (trustedCaFile === "") return;
+  checkCaSubjects(trustedCaFile, findings);
+  // The clients' certificates are not available, but this one is a sample if it has the same CA.
+  const chain = readCertificates(certFile);
+  if (!readCertificates(trustedCaFile).some((ca) => leadsTo(chain, ca))) return;
+  const { serverCertError } = await handshakeWithSelf(config.tls, findings);
+  if (serverCertError === undefined) return;
+  const reason = openSslReason(serverCertError, certFile, trustedCaFile);
+  findings.errors.add(`etcdctl would reject ${certFile}: ${reason}`);
 }
 
 /** Assumes that the other members have this member's CA bundle and restrictions. */
-function checkPeerCertificates(config: EtcdConfig, findings: Findings): void {
+async function checkPeerCertificates(config: EtcdConfig, findings: Findings): Promise<void> {
   const { peerTls, advertisePeerUrls } = config;
   const { certFile, trustedCaFile, crlFile } = peerTls;
   if (certFile === "" || !config.listenPeerUrls.some(isSecure)) return;
   const { errors } = findings;
+  const earlierCount = errors.size;
   // With DNS discovery, the certificate may name the domain instead of the host.
   if (config.discoverySrv === "") {
     for (const reason of hostErrors(certFile, advertisePeerUrls)) errors.add(reason);
@@ -252,9 +267,17 @@ function checkPeerCertificates(config: EtcdConfig, findings: Findings): void {
     const chain = readCertificates(file);
     const reject = (reason: string) =>
       errors.add(`the other members would reject ${file}: ${reason}`);
-    if (!readCertificates(trustedCaFile).some((ca) => leadsTo(chain, ca))) {
-      reject(`no CA in ${trustedCaFile} has signed it`);
-    }
+    const cas = readCertificates(trustedCaFile);
+    if (!cas.some((ca) => leadsTo(chain, ca))) reject(`no CA in ${trustedCaFile} has signed it`);
+    // A member that has not switched to the new CA yet prefers the old one.
+    const isShadowed = cas.some((ca) =>
+      rivalsOf(ca, cas, chain).some(
+        ({ validFrom, validTo }) =>
+          Date.parse(validFrom) < Date.parse(ca.validFrom) && Date.now() < Date.parse(validTo),
+      ),
+    );
+    if (isShadowed)
+      reject(`no key ID tells its CA from an older one with the same subject in ${trustedCaFile}`);
     if (allowlistError(chain[0]!, peerTls) !== null) {
       reject("it has no name from --peer-cert-allowed-cn or --peer-cert-allowed-hostname");
     }
@@ -262,6 +285,50 @@ function checkPeerCertificates(config: EtcdConfig, findings: Findings): void {
     if (!allowsClientAuth(chain[0]!)) reject("its extended key usage lacks clientAuth");
     const revoked = crlFile === "" ? undefined : new RevocationList(readTlsFile(crlFile));
     if (revocationError(chain[0]!, revoked) !== null) reject(`it is revoked in ${crlFile}`);
+  }
+  if (trustedCaFile === "") return;
+  checkCaSubjects(trustedCaFile, findings);
+  // The checks above explain the common mistakes better than OpenSSL's error would.
+  if (errors.size > earlierCount) return;
+  const { serverCertError, clientCertError } = await handshakeWithSelf(peerTls, findings);
+  for (const [file, code] of [
+    [certFile, serverCertError],
+    [outgoingFile, clientCertError],
+  ] as const) {
+    if (code === undefined) continue;
+    errors.add(
+      `the other members would reject ${file}: ${openSslReason(code, file, trustedCaFile)}`,
+    );
+  }
+}
+
+async function handshakeWithSelf(tls: TlsOptions, { errors }: Findings) {
+  const certFile = tls.clientCertFile || tls.certFile;
+  const keyFile = tls.clientKeyFile || tls.keyFile;
+  try {
+    return await trialHandshake(
+      contextOptions(tls, /* verifiesRemote */ true),
+      contextOptions({ ...tls, certFile, keyFile }, /* verifiesRemote */ true),
+    );
+  } catch (error) {
+    const reason = tlsErrorText(error as Error) ?? (error as Error).message.trim();
+    errors.add(`a TLS handshake with ${tls.certFile} failed: ${reason}`);
+    return { serverCertError: undefined, clientCertError: undefined };
+  }
+}
+
+/** Node has no name for many of OpenSSL's errors, such as a violated name constraint. */
+function openSslReason(code: string, file: string, caFile: string): string {
+  if (code !== "UNSPECIFIED") return `OpenSSL reports ${code}`;
+  return `OpenSSL does not accept its chain; for the reason, run "openssl verify -auth_level 1 -partial_chain -CAfile ${caFile} -untrusted ${file} ${file}"`;
+}
+
+function checkCaSubjects(caFile: string, { warnings }: Findings): void {
+  const cas = readCertificates(caFile);
+  for (const ca of cas.filter((ca) => namesakesOf(ca, cas).length > 0)) {
+    warnings.add(
+      `${caFile} has several CAs named "${subjectText(ca)}"; certificates without an authority key ID are accepted from only one of them`,
+    );
   }
 }
 

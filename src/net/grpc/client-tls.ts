@@ -6,8 +6,9 @@ import type { SecureContext } from "node:tls";
 import { nodeCrypto, nodeTls } from "../lazy-node.ts";
 import { sniOption, tcpOptions } from "../tcp.ts";
 import { expiryError, hostnameError } from "../tls/certificate-checks.ts";
-import { hasCertificate, makeContext } from "../tls/context.ts";
+import { GO_SECURITY_LEVEL, hasCertificate, makeContext } from "../tls/context.ts";
 import { tlsErrorText, verificationError } from "../tls/tls-error-text.ts";
+import { arrangeCas } from "../tls/trust-store.ts";
 
 /** A certificate or key as PEM text. */
 export type PemText = string | Uint8Array;
@@ -122,7 +123,9 @@ export function cachedSecureContext(tls: ClientTls): SecureContext {
   const options = {
     // As in Go, every certificate in the bundle is a trust anchor, even an intermediate CA.
     allowPartialTrustChain: true,
-    ...(ca === undefined ? {} : { ca }),
+    // Go has no finite-field Diffie-Hellman, for which this level would allow weak groups.
+    ciphers: `${nodeTls().DEFAULT_CIPHERS}:!kDHE:${GO_SECURITY_LEVEL}`,
+    ...(ca === undefined ? {} : { ca: arrangeCas(ca, { nowMs: Date.now(), ownPem: cert }).pem }),
     ...(cert === undefined ? {} : { cert }),
     ...(key === undefined ? {} : { key }),
   };

@@ -6,6 +6,7 @@ import { nodeTls } from "../lazy-node.ts";
 import { RevocationList } from "./certificate-checks.ts";
 import { checkOptions, requiresClientCertificate, type TlsOptions } from "./options.ts";
 import { readTlsFile } from "./read-tls-file.ts";
+import { arrangeCas, type TrustStore } from "./trust-store.ts";
 
 /** The last line of a PEM block. */
 const PEM_END = /-----END [A-Z0-9 ]+-----/;
@@ -17,6 +18,12 @@ type Version = "TLSv1.2" | "TLSv1.3";
  * works. Sessions never resume across TLS contexts, because each has its own ticket keys.
  */
 const SESSION_ID_CONTEXT = "quorate";
+
+/**
+ * A suffix for cipher lists that allows 1024-bit RSA keys, as Go does. In OpenSSL 3, this level
+ * still rejects shorter keys, and certificates that are signed with SHA-1 or MD5.
+ */
+export const GO_SECURITY_LEVEL = "@SECLEVEL=1";
 
 /**
  * Validates the TLS files at startup, so that errors surface before the first connection.
@@ -39,27 +46,42 @@ function checkPair(options: ContextOptions, certFile: string, keyFile: string): 
 }
 
 /** `SecureContextOptions` plus the options that Node's types do not declare yet. */
-type ContextOptions = SecureContextOptions & {
+export type ContextOptions = SecureContextOptions & {
   readonly allowPartialTrustChain: boolean;
   readonly ca?: Buffer;
+  /** How the CA file was arranged, if there is one. Node ignores this field. */
+  readonly trust: TrustStore | undefined;
 };
 
 /**
+ * For a reload, `previous` is the `trust` of the options that are being replaced.
  * @throws Error with Go's message for an unknown version or cipher suite, or if a file is unusable
  */
-export function contextOptions(tls: TlsOptions, verifiesRemote: boolean): ContextOptions {
+export function contextOptions(
+  tls: TlsOptions,
+  verifiesRemote: boolean,
+  { nowMs = Date.now(), previous }: { nowMs?: number; previous?: TrustStore | undefined } = {},
+): ContextOptions {
   const { certFile, keyFile, trustedCaFile = "", cipherSuites = [] } = tls;
   const maxVersion = parseTlsVersion(tls.maxVersion ?? "");
-  const ca = verifiesRemote ? trustedCas(trustedCaFile) : undefined;
+  const bundle = verifiesRemote ? trustedCas(trustedCaFile) : undefined;
+  const pair = certFile === "" && keyFile === "" ? undefined : readPair(certFile, keyFile);
+  const trust = bundle && arrangeCas(bundle, { nowMs, ownPem: pair?.cert, previous });
+  const ca = trust?.pem;
+  const minVersion = parseTlsVersion(tls.minVersion ?? "") ?? "TLSv1.2";
+  // OpenSSL rejects a security level without any TLS 1.2 suite, so exclude TLS 1.2 by its version.
+  const isTls13Only =
+    cipherSuites.length > 0 && cipherSuites.every((name) => TLS13_SUITES.includes(name));
   return {
-    ...(certFile === "" && keyFile === "" ? {} : readPair(certFile, keyFile)),
+    ...pair,
+    trust,
     ...(ca === undefined ? {} : { ca }),
     // As in Go, every certificate in the bundle is a trust anchor, even an intermediate CA.
     allowPartialTrustChain: true,
     sessionIdContext: SESSION_ID_CONTEXT,
-    minVersion: parseTlsVersion(tls.minVersion ?? "") ?? "TLSv1.2",
+    minVersion: isTls13Only ? "TLSv1.3" : minVersion,
     ...(maxVersion === undefined ? {} : { maxVersion }),
-    ciphers: openSslCiphers(cipherSuites),
+    ciphers: `${openSslCiphers(isTls13Only ? [] : cipherSuites)}:${GO_SECURITY_LEVEL}`,
     honorCipherOrder: true,
   };
 }

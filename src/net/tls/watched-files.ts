@@ -8,8 +8,9 @@ import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import { nodeTls } from "../lazy-node.ts";
 import { PEM_CERTIFICATE_PATTERN } from "./certificate-checks.ts";
-import { contextOptions } from "./context.ts";
+import { type ContextOptions, contextOptions } from "./context.ts";
 import type { TlsOptions } from "./options.ts";
+import type { TrustStore } from "./trust-store.ts";
 
 /** Running out of file descriptors says nothing about the files. */
 const TRANSIENT_CODES: readonly (string | undefined)[] = ["EMFILE", "ENFILE"];
@@ -22,7 +23,7 @@ export class WatchedFiles<Value> {
   readonly #onError: (error: NodeJS.ErrnoException) => void;
   #value: Value;
   /** The files' metadata at the last load attempt, so that each error is reported only once. */
-  #lastStamp: string;
+  #lastStamp: string | undefined;
 
   /** Loads the initial value with `read`, and propagates its error. */
   constructor(
@@ -47,11 +48,16 @@ export class WatchedFiles<Value> {
       this.error = undefined;
     } catch (error) {
       // For example, only one file of a new key pair has been replaced so far.
-      if (TRANSIENT_CODES.includes((error as NodeJS.ErrnoException).code)) this.#lastStamp = "";
+      if (TRANSIENT_CODES.includes((error as NodeJS.ErrnoException).code)) this.invalidate();
       else this.error = error as Error;
       this.#onError(error as NodeJS.ErrnoException);
     }
     return this.#value;
+  }
+
+  /** Makes the next call of `current` read the files even if they have not changed. */
+  invalidate(): void {
+    this.#lastStamp = undefined;
   }
 
   #currentStamp(): string {
@@ -92,6 +98,8 @@ export class ReloadingTlsContext {
   readonly #files: WatchedFiles<PartialContext>;
   #newest: PartialContext;
   #completeContext: SecureContext;
+  /** When an intermediate CA in the newest context expires, as a Unix time. */
+  #staleAfterMs = Number.POSITIVE_INFINITY;
 
   /**
    * If `verifiesRemote` is true, the remote side must present a certificate.
@@ -100,11 +108,18 @@ export class ReloadingTlsContext {
   constructor(tls: TlsOptions, verifiesRemote: boolean, clock: Clock, log: Logger) {
     const { certFile, keyFile, trustedCaFile = "", crlFile = "" } = tls;
     this.#clock = clock;
+    let previous: TrustStore | undefined;
     // A new revocation list creates a new context too, so that a revoked certificate cannot resume
     // an earlier TLS session.
     this.#files = new WatchedFiles(
       [certFile, keyFile, trustedCaFile, crlFile],
-      () => createPartialContext(tls, verifiesRemote),
+      () => {
+        const options = contextOptions(tls, verifiesRemote, { nowMs: clock.wallMs(), previous });
+        const partial = createPartialContext(tls, options);
+        previous = options.trust;
+        this.#staleAfterMs = previous?.staleAfterMs ?? Number.POSITIVE_INFINITY;
+        return partial;
+      },
       (error) => {
         const fields = { "cert-file": certFile, "key-file": keyFile, error };
         if (error.code === "ENOENT") log.warn("failed to find peer cert files", fields);
@@ -117,8 +132,12 @@ export class ReloadingTlsContext {
     this.#completeContext = this.#newest.context;
   }
 
-  /** Returns the same context as before until one of the files has changed. */
+  /** Returns the same context as before until a file changes or an intermediate CA expires. */
   current(): SecureContext {
+    if (this.#clock.wallMs() > this.#staleAfterMs) {
+      this.#staleAfterMs = Number.POSITIVE_INFINITY;
+      this.#files.invalidate();
+    }
     const newest = this.#files.current();
     if (newest !== this.#newest) {
       this.#newest = newest;
@@ -138,8 +157,7 @@ export class ReloadingTlsContext {
   }
 }
 
-function createPartialContext(tls: TlsOptions, verifiesRemote: boolean): PartialContext {
-  const options = contextOptions(tls, verifiesRemote);
+function createPartialContext(tls: TlsOptions, options: ContextOptions): PartialContext {
   const hasCaFile = (tls.trustedCaFile ?? "") !== "";
   const [first, ...pendingCas] = hasCaFile
     ? []

@@ -1,0 +1,102 @@
+// Arranges a CA bundle so that OpenSSL accepts as much as possible of what Go accepts.
+//
+// Go tries every path from a certificate to a CA. OpenSSL picks one issuer at each step, before it
+// checks any signature, and fails if that was the wrong one. This affects two kinds of bundles:
+//
+// - An expired intermediate CA hides the renewed copy that the other side presents. It is left out.
+// - If CAs share a subject, a certificate without an authority key ID is checked only against the
+//   first of them. The CA on which such certificates most likely depend is therefore put first.
+//
+// Certificates are only removed and reordered, so nothing is trusted that the bundle does not list.
+
+import { X509Certificate } from "node:crypto";
+import { minOf } from "../../base/lists.ts";
+import { PEM_CERTIFICATE_PATTERN } from "./certificate-checks.ts";
+import { isSignedBy } from "./chains.ts";
+
+/** A larger bundle is a list of public CAs, which would take too long to parse a second time. */
+const MAX_ARRANGED_CAS = 32;
+
+export interface TrustStore {
+  /** The bundle to pass to OpenSSL. */
+  readonly pem: Buffer;
+  /** Its CAs in order, or none if it is malformed or too large to arrange. */
+  readonly cas: readonly X509Certificate[];
+  /** The Unix time after which the bundle must be arranged again, or Infinity. */
+  readonly staleAfterMs: number;
+}
+
+interface TrustHints {
+  readonly nowMs: number;
+  /** This side's own certificate chain. The other side's was probably issued in the same way. */
+  readonly ownPem: Buffer | undefined;
+  /** The store that is being replaced. */
+  readonly previous?: TrustStore | undefined;
+}
+
+/**
+ * Orders the CAs by these rules: those of `previous` keep their precedence, so that a reload locks
+ * out no client; then a CA that has to be first for `ownPem` to be accepted; then the oldest.
+ */
+export function arrangeCas(bundle: Buffer, { nowMs, ownPem, previous }: TrustHints): TrustStore {
+  const expiryMs = (ca: X509Certificate): number =>
+    ca.subject === ca.issuer ? Number.POSITIVE_INFINITY : Date.parse(ca.validTo);
+  const usable = parse(bundle).filter((ca) => nowMs <= expiryMs(ca));
+  // Node would replace an empty bundle with its own public CAs.
+  if (usable.length === 0) return { pem: bundle, cas: [], staleAfterMs: Number.POSITIVE_INFINITY };
+
+  const ownChain = ownPem !== undefined && usable.length > 1 ? parse(ownPem) : [];
+  const earlier = previous?.cas ?? [];
+  const ranked = usable.map((ca) => {
+    const at = earlier.findIndex((old) => old.subject === ca.subject && hasSameKey(old, ca));
+    const ownRank = rivalsOf(ca, usable, ownChain).length > 0 ? 0 : 1;
+    return { ca, rank: at >= 0 ? at : earlier.length + ownRank, fromMs: Date.parse(ca.validFrom) };
+  });
+  const cas = ranked.sort((a, b) => a.rank - b.rank || a.fromMs - b.fromMs).map(({ ca }) => ca);
+  // Replacing the blocks in place keeps other kinds, such as "TRUSTED CERTIFICATE".
+  const blocks = cas.map((ca) => ca.toString());
+  const text = bundle
+    .toString("latin1")
+    .replace(PEM_CERTIFICATE_PATTERN, () => blocks.shift() ?? "");
+  return {
+    pem: Buffer.from(text, "latin1"),
+    cas,
+    staleAfterMs: minOf(cas.map(expiryMs), Number.POSITIVE_INFINITY),
+  };
+}
+
+/** Returns the other CAs that have the subject of `ca`. A renewal with the same key is none. */
+export function namesakesOf(
+  ca: X509Certificate,
+  cas: readonly X509Certificate[],
+): X509Certificate[] {
+  return cas.filter((other) => other.subject === ca.subject && !hasSameKey(other, ca));
+}
+
+/** Returns the CAs that OpenSSL can mistake for `ca` as the issuer of a certificate in `chain`. */
+export function rivalsOf(
+  ca: X509Certificate,
+  cas: readonly X509Certificate[],
+  chain: readonly X509Certificate[],
+): X509Certificate[] {
+  // `checkIssued` compares names and key IDs, as OpenSSL does when it picks an issuer.
+  return namesakesOf(ca, cas).filter((other) =>
+    chain.some((link) => link.checkIssued(other) && isSignedBy(link, ca)),
+  );
+}
+
+function hasSameKey(a: X509Certificate, b: X509Certificate): boolean {
+  const der = ({ publicKey }: X509Certificate) => publicKey.export({ type: "spki", format: "der" });
+  return a === b || der(a).equals(der(b));
+}
+
+function parse(pem: Buffer): X509Certificate[] {
+  const blocks = pem.toString("latin1").match(PEM_CERTIFICATE_PATTERN) ?? [];
+  if (blocks.length > MAX_ARRANGED_CAS) return [];
+  try {
+    return blocks.map((block) => new X509Certificate(block));
+  } catch {
+    // OpenSSL decides what to make of a malformed bundle.
+    return [];
+  }
+}
