@@ -14,7 +14,10 @@ import { minOf } from "../../base/lists.ts";
 import { PEM_CERTIFICATE_PATTERN } from "./certificate-checks.ts";
 import { isSignedBy } from "./chains.ts";
 
-/** A larger bundle is a list of public CAs, which would take too long to parse a second time. */
+/**
+ * A larger bundle is a list of public CAs, which would take too long to parse a second time.
+ * @atLeast 2 A CA rotation needs the old and the new CA.
+ */
 const MAX_ARRANGED_CAS = 32;
 
 export interface TrustStore {

@@ -33,7 +33,7 @@ import { sizeDelimited, writeUint32 } from "../../wire/protobuf/writer.ts";
 import { decodeRangeEnd, type Mvcc, type RangeSource } from "../mvcc/mvcc.ts";
 import { rememberCount, rememberedCount } from "./page-counts.ts";
 import { RangeResult } from "./range.ts";
-import { BYTES_PER_COST_UNIT, isKeyOrder, passesFilters } from "./range-cursor.ts";
+import { isKeyOrder, passesFilters } from "./range-cursor.ts";
 import { type RangePosition, ReadAhead } from "./read-ahead.ts";
 import { SortedCursor } from "./sorted-cursor.ts";
 
@@ -45,10 +45,10 @@ const slots = new Uint32Array(MAX_COPIES);
 const scratchCopies = new RecordCopies();
 const leaseRecord = new RecordCopies();
 const leaseView = new KeyValueView();
-/** The cost at which a step stops reading records for their leases: 250 small ones, or 1 MB. */
-const MAX_LEASE_READ_COST = 1000;
-/** Reading a small record costs as much as visiting this number of keys. */
-const RECORD_READ_COST = 4;
+/** A step stops reading records for their leases after this amount. */
+const MAX_LEASE_READ_BYTES = 1 << 20;
+/** Even a small record costs the read of a page. */
+const RECORD_READ_COST_BYTES = 4096;
 /**
  * The number of extra keys to look up beyond those that are expected to fit, because values vary in
  * size.
@@ -84,9 +84,9 @@ export class SizedRange {
   #sentKeys = 0;
   #readAhead: ReadAhead | undefined;
   #isOpen = true;
-  /** The result of `#tryFindLease`, and the cost of the records that it has read in this step. */
+  /** The result of `#tryFindLease`, and how much it has read in this step. */
   #foundLease = 0n;
-  #leaseReadCost = 0;
+  #leaseReadBytes = 0;
   readonly #onAbort: () => void;
   /** True when the total is known from the start, so that `measure` may end at the limit. */
   readonly #isTotalKnown: boolean;
@@ -146,7 +146,7 @@ export class SizedRange {
 
   /** Measures about `budget` keys. Returns true when done. Closes the range if it throws. */
   measure(budget: number): boolean {
-    this.#leaseReadCost = 0;
+    this.#leaseReadBytes = 0;
     try {
       const { sorted } = this;
       return sorted === undefined ? this.#measureSome(budget) : this.#measureSorted(sorted, budget);
@@ -263,7 +263,7 @@ export class SizedRange {
   #planCopies(copies: RecordCopies, maxBytes: number): number {
     const slotCount = this.#collectUnplanned(this.#keyCountToLookUp(maxBytes));
     let { count } = this.#planned;
-    this.#leaseReadCost = 0;
+    this.#leaseReadBytes = 0;
     let used = 0;
     let at = 0;
     for (; at < slotCount && count < this.keyCount; at++) {
@@ -347,12 +347,12 @@ export class SizedRange {
     const { foundMainRevision, foundSubRevision } = this.#mvcc.index.history;
     let lease = this.#mvcc.leaseInMemory(slot, foundMainRevision, foundSubRevision);
     if (lease === undefined) {
-      if (this.#leaseReadCost >= MAX_LEASE_READ_COST) return false;
+      if (this.#leaseReadBytes >= MAX_LEASE_READ_BYTES) return false;
       const size = this.#storedSizeOfFound(slot);
       leaseRecord.reset(size);
       leaseRecord.add(foundMainRevision, foundSubRevision, size, /* offset */ 0);
       if (!this.#mvcc.records.copyRecords(leaseRecord)) return false;
-      this.#leaseReadCost += RECORD_READ_COST + size / BYTES_PER_COST_UNIT;
+      this.#leaseReadBytes += RECORD_READ_COST_BYTES + size;
       viewKeyValue(leaseRecord.bytes, 0, size, leaseView);
       lease = leaseView.lease;
     }
