@@ -329,7 +329,7 @@ export class LeaderPlacement {
     return this.#elapsedMs(this.#probation.sinceMs) < PROBATION_MS;
   }
 
-  /** Reports whether a voter's writes have stalled under this leader, without a cause of its own. */
+  /** Reports whether a voter's writes have stalled under this leader for no local cause. */
   #findNewStall(voters: readonly RankedVoter[]): boolean {
     const { unstalledIds } = this.#probation!;
     let hasFound = false;
