@@ -6,6 +6,7 @@ import { setImmediate } from "node:timers/promises";
 import { Job } from "../../../src/base/job.ts";
 import { silentLogger } from "../../../src/base/log.ts";
 import { boot } from "../../../src/server/bootstrap/boot.ts";
+import { forceNewCluster } from "../../../src/server/bootstrap/force-new-cluster.ts";
 import { Recovery } from "../../../src/server/bootstrap/recover.ts";
 import type { SimWorld } from "../world.ts";
 import type { SimCluster } from "./cluster.ts";
@@ -40,6 +41,9 @@ export async function checkQuorumRecovery(cluster: SimCluster): Promise<void> {
   const { dataDir, walDir } = options;
   const recovery = new Recovery(io, { dataDir, walDir, bumpRevision: 0 });
   try {
+    // The operator may have tried etcd's procedure first.
+    if (random.oneIn(2))
+      await runUntilSettled(world, forceNewCluster({ ...io, log: silentLogger, options }));
     await runUntilSettled(world, recovery.plan());
     await runUntilSettled(world, recovery.run());
   } catch (error) {
