@@ -12,7 +12,10 @@ import { type AuthInfo, NO_USER } from "../../state/auth/permissions.ts";
  * recently used token, never another user's token.
  */
 const MAX_TOKENS = 400_000;
-/** The number of tokens that a user may always hold, even if `MAX_TOKENS` has been reached. */
+/**
+ * The number of tokens that a user may always hold, even if `MAX_TOKENS` has been reached.
+ * @atLeast 8 Otherwise, the clients of one user would keep evicting each other's tokens.
+ */
 const MIN_TOKENS_PER_USER = 100;
 /**
  * Maximum number of expired tokens to remove per login. Removal outpaces the one token that a login

@@ -31,6 +31,7 @@ import { temporaryDirectory } from "../../support/temporary-directory.ts";
 
 const SEEDS = Number(process.env["SIM_SEEDS"] ?? scaled(2, 50));
 const FIRST_SEED = Number(process.env["SIM_FROM"] ?? (IS_FULL ? SEED : 1));
+const PASSWORD = "secret";
 const WRITERS = 3;
 const ALL = { key: bytes("/"), rangeEnd: bytes("0") };
 /** These limits reject or drop requests, and here every request must succeed. */
@@ -73,19 +74,40 @@ async function run(t: TestContext, seed: number): Promise<void> {
       `--key-file=${keyFile}`,
       "--heartbeat-interval=100",
       "--election-timeout=2000",
+      "--bcrypt-cost=4",
       "--snapshot-count=10",
       `--snapshot-catchup-entries=${random.pick([2, 5000])}`,
     ],
     log: (line) => void (/error|panic|fatal/.test(line.level) && errors.push(line)),
   });
   const clients = cluster.endpoints.map(
-    (endpoint) => new Client({ endpoints: [endpoint], tls: { ca: ca.cert } }),
+    (endpoint) =>
+      new Client({
+        endpoints: [endpoint],
+        tls: { ca: ca.cert },
+        username: "app",
+        password: PASSWORD,
+      }),
   );
   t.after(async () => {
     for (const client of clients) client.close();
     await cluster.stop();
     assert.deepEqual(errors, []);
   });
+
+  const connection = [`--endpoints=${cluster.endpoints[0]}`, `--cacert=${ca.certFile}`];
+  const ctl = (...words: string[]) => etcdctl([...connection, "--command-timeout=60s", ...words]);
+  for (const name of ["root", "app"]) {
+    await ctl("user", "add", `${name}:${PASSWORD}`);
+    await ctl("role", "add", name);
+    await ctl("user", "grant-role", name, name);
+  }
+  await ctl("role", "grant-permission", "app", "read", "/", "--prefix");
+  for (let writer = 0; writer < WRITERS; writer++) {
+    await ctl("role", "grant-permission", "app", "readwrite", `/${writer}/`, "--prefix");
+  }
+  await ctl("auth", "enable");
+  connection.push(`--user=root:${PASSWORD}`);
 
   const expected: Contents = new Map();
   const mirrors = [mirror(clients[0]!), mirror(clients[0]!), mirror(clients[1]!)];
@@ -105,8 +127,6 @@ async function run(t: TestContext, seed: number): Promise<void> {
   }
   for (const contentsAt of mirrors) assert.deepEqual(await contentsAt(revision), expected);
 
-  const connection = [`--endpoints=${cluster.endpoints[0]}`, `--cacert=${ca.certFile}`];
-  const ctl = (...words: string[]) => etcdctl([...connection, "--command-timeout=60s", ...words]);
   const sorted = await ctl("get", "/", "--prefix", "--sort-by=VALUE", "--print-value-only");
   assert.deepEqual(sorted.trimEnd().split("\n"), [...expected.values()].sort());
   await ctl("du");
@@ -129,19 +149,24 @@ async function run(t: TestContext, seed: number): Promise<void> {
 async function write({ kv, lease }: Client, expected: Contents, random: SimRandom): Promise<void> {
   const writers = Array.from({ length: WRITERS }, async (_, writer) => {
     const { id } = await lease.leaseGrant({ ttl: 600 });
+    const attached = new Set<string>();
     for (let count = 0; count < 20; count++) {
       const key = `/${writer}/${random.below(5)}/${random.below(5)}/key`;
       if (random.oneIn(5)) {
         await kv.deleteRange({ key: bytes(key), prevKv: true });
         expected.delete(key);
+        attached.delete(key);
         continue;
       }
       const lengthBytes = 1 + random.below(random.pick([10, 10, 300, 300, 3000, 40_000]));
       const value = Buffer.from(random.bytes(lengthBytes)).toString("hex");
       await kv.put({ key: bytes(key), value: bytes(value), lease: id, prevKv: true });
       expected.set(key, value);
+      attached.add(key);
     }
     await lease.leaseKeepAliveOnce(id);
+    const { keys } = await lease.leaseTimeToLive({ id, keys: true });
+    assert.deepEqual(new Set(keys.map(text)), attached);
   });
   await Promise.all(writers);
 }
@@ -165,10 +190,19 @@ function mirror(client: Client): (revision: number) => Promise<Contents> {
 }
 
 async function readFromGateway(endpoint: string, ca: CertificateAuthority): Promise<Contents> {
-  const call = request(`${endpoint}/v3/kv/range`, { method: "POST", ca: ca.cert, agent: false });
-  call.end(JSON.stringify({ key: btoa("/"), range_end: btoa("0") }));
-  const [response] = await once(call, "response");
-  const { kvs } = (await json(response)) as { kvs: { key: string; value: string }[] };
+  const post = async <Result>(path: string, body: object, headers = {}): Promise<Result> => {
+    const call = request(endpoint + path, { method: "POST", ca: ca.cert, agent: false, headers });
+    const [response] = await once(call.end(JSON.stringify(body)), "response");
+    const result = await json(response);
+    assert.equal(response.statusCode, 200, JSON.stringify(result));
+    return result as Result;
+  };
+  const login = { name: "root", password: PASSWORD };
+  const { token } = await post<{ token: string }>("/v3/auth/authenticate", login);
+  const range = { key: btoa("/"), range_end: btoa("0") };
+  const { kvs } = await post<{ kvs: { key: string; value: string }[] }>("/v3/kv/range", range, {
+    authorization: token,
+  });
   return new Map(kvs.map(({ key, value }) => [atob(key), atob(value)]));
 }
 

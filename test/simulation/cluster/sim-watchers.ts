@@ -58,8 +58,11 @@ export class SimWatchers {
       return;
     }
     const { client } = random.pick(streams);
-    if (draw < 6 && this.#liveCount < MAX_WATCHERS) this.#watch(client, this.#drawRequest(client));
-    else if (draw < 7) client.requestProgress();
+    if (draw < 6 && this.#liveCount < MAX_WATCHERS) {
+      // A client that leaks watches has many identical ones, which fall behind together.
+      const request = this.#drawRequest(client);
+      for (let count = random.pick([1, 1, 5]); count > 0; count--) this.#watch(client, request);
+    } else if (draw < 7) client.requestProgress();
     else if (draw < 8) this.#cancelSome(client);
     else {
       const { call } = client;
@@ -116,6 +119,7 @@ export class SimWatchers {
     if (nodes.length === 0) return undefined;
     const node = this.#random.pick(nodes);
     const client = new WatchClient(node.member!, node.methods!);
+    client.call.readsImmediately = this.#random.oneIn(2);
     const stream = { node, generation: node.generation, client };
     this.#streams.push(stream);
     return stream;

@@ -189,6 +189,10 @@ const NOT_IN_DIAGNOSIS_RUNS = [
 const REAL_IN_DIAGNOSIS_RUNS: LimitValues = {
   MAX_ARCHIVE_QUEUE_BYTES: undefined,
   MIN_BUDGET_BYTES: undefined,
+  MAX_COMPARISONS: undefined,
+  "boot.ts:MAX_MESSAGE_BYTES": undefined,
+  MAX_INFLIGHT_MESSAGES: undefined,
+  MAX_INFLIGHT_BYTES: undefined,
 };
 /**
  * If nothing compacts, the clients' history grows by about 30 MB a day. This quota lasts longer
@@ -464,6 +468,7 @@ function drawFavoredLimits(random: SimRandom): LimitValues {
     { MAX_IN_PLACE_BYTES: 0 },
     { MAX_STARTUP_READ_BYTES: 1 },
     { MAX_BATCH_SEGMENTS: 2, MAX_DIRECTORY_FILES: 4 },
+    { MAX_STREAM_BYTES: 100, MIN_STREAM_BYTES: 100 },
     // Delivery takes no simulated time, so it is made to count as always behind.
     { SMALL_WRITE_BYTES: 40, BEHIND_BYTES: -1 },
   ];
