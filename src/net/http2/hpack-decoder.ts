@@ -5,6 +5,7 @@
 //   1xxxxxxx  indexed field                01xxxxxx  literal, added to the table
 //   001xxxxx  table size update            000xxxxx  literal, not added (0001: never indexed)
 
+import { latin1 } from "../../base/latin1.ts";
 import { ConnectionError, ErrorCode } from "./frames.ts";
 import { HeaderField } from "./headers.ts";
 import { huffmanDecode } from "./hpack-huffman.ts";
@@ -21,8 +22,6 @@ export interface FieldSink {
  * @atLeast 2 The length of an ordinary header must fit.
  */
 const MAX_INTEGER_BYTES = 4;
-/** Up to this length, building a string in JavaScript is faster than calling into Node. */
-const SHORT_STRING_BYTES = 24;
 
 /** The longest value that is kept for reuse. Every gRPC path is shorter. */
 const MAX_REUSED_VALUE_BYTES = 64;
@@ -142,25 +141,19 @@ export class HpackDecoder {
     const end = start + length;
     if (end > this.#end) throw compressionError("header block ends inside a string");
     this.#at = end;
-    if (!isHuffman) return latin1(this.#bytes, start, end, likely);
+    if (!isHuffman) return decodeString(this.#bytes, start, end, likely);
     // The shortest Huffman code has five bits, so decoding less than doubles the length.
     if (scratch.length < length * 2) {
       scratch = Buffer.allocUnsafeSlow(Math.max(MIN_SCRATCH_BYTES, length * 2));
     }
     const decodedBytes = huffmanDecode(this.#bytes, start, end, scratch);
     if (decodedBytes < 0) throw compressionError("invalid Huffman code");
-    return latin1(scratch, 0, decodedBytes, likely);
+    return decodeString(scratch, 0, decodedBytes, likely);
   }
 }
 
-function latin1(bytes: Uint8Array, start: number, end: number, likely: string): string {
-  if (equalsLatin1(bytes, start, end, likely)) return likely;
-  if (end - start > SHORT_STRING_BYTES) {
-    return Buffer.from(bytes.buffer, bytes.byteOffset + start, end - start).toString("latin1");
-  }
-  let text = "";
-  for (let at = start; at < end; at++) text += String.fromCharCode(bytes[at]!);
-  return text;
+function decodeString(bytes: Uint8Array, start: number, end: number, likely: string): string {
+  return equalsLatin1(bytes, start, end, likely) ? likely : latin1(bytes, start, end);
 }
 
 function equalsLatin1(bytes: Uint8Array, start: number, end: number, text: string): boolean {
