@@ -11,6 +11,7 @@ import type { Caller, Method, MethodTable } from "../wire/rpc.ts";
 import { adminMethods } from "./admin.ts";
 import { authMethods } from "./auth/auth-service.ts";
 import { backupMethod } from "./backup.ts";
+import { changesMethod } from "./changes.ts";
 import { clusterMethods } from "./cluster.ts";
 import { ResponseHeaders, type ServiceContext } from "./common/context.ts";
 import { diagnosticsMethods } from "./diagnostics.ts";
@@ -126,6 +127,7 @@ function serviceMethods(member: Member): [string, Method][] {
       auth,
       leases: state.leases,
       leaseClock: member.leaseClock,
+      leaseRecords: member.leaseRecords,
       leaseForwarding: member.leaseForwarding,
       nextLeaseId,
     }),
@@ -167,6 +169,7 @@ function serviceMethods(member: Member): [string, Method][] {
       canAuthenticate: () => !status.isJoining && !status.isQuarantined,
     }),
     rangeChecksumMethod({ ...context, reads, auth, backend, activity, tasks: member.tasks }),
+    changesMethod({ ...context, reads, auth, usage: member.usage }),
     backupMethod({ ...context, backups: member.backups, tasks: member.tasks }),
     ...diagnosticsMethods(context, member.diagnostics),
     ...throttleMethods({

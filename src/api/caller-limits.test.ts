@@ -49,6 +49,7 @@ class Harness {
       options: { maxRequestBytes: 1024 },
       rateLimiter: this.limiter,
       clients: new ClientTable(),
+      time: { nowMs: 0 },
       availability: { hasLeader: true },
       auth: AUTH,
     } as never);

@@ -92,11 +92,16 @@ test("a time series request fails if the member is down or unknown", () => {
   assert.equal(query(12345n).error, Errors.MemberNotFound);
 });
 
-test("events and activity require an administrator on both the client and the peer port", () => {
+test("reports with names require an administrator on both the client and the peer port", () => {
   // The peer port is open to everyone, so a certificate name that arrives there proves nothing.
   const authMember = startMemberWithAuth({ auth: { ...DEFAULT_AUTH, clientCertAuth: true } });
   const { id, clusterId, peerRequests } = authMember.served.member;
-  for (const path of [Paths.Admin.Events, Paths.Admin.Activity]) {
+  for (const path of [
+    Paths.Admin.Events,
+    Paths.Admin.Activity,
+    Paths.Admin.Leases,
+    Paths.Admin.BackupList,
+  ]) {
     assert.equal(authMember.callForError("ann", path), Errors.PermissionDenied.message);
   }
   const caller: PeerCaller = {
@@ -113,8 +118,9 @@ test("events and activity require an administrator on both the client and the pe
     });
     return outcome;
   };
-  assert.equal(outcomeOf("events", id), Errors.UserEmpty.message);
-  assert.equal(outcomeOf("activity", id), Errors.UserEmpty.message);
+  for (const report of ["events", "activity", "leases", "backups"]) {
+    assert.equal(outcomeOf(report, id), Errors.UserEmpty.message);
+  }
   assert.equal(outcomeOf("hour", id), "ok");
   assert.equal(outcomeOf("hour", id + 1n), "member ID mismatch");
 });

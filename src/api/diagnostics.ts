@@ -1,5 +1,5 @@
-// The methods of quoratepb.Admin that can report on any member: TimeSeries, Events and Activity.
-// See server/health/diagnostics.ts.
+// The methods of quoratepb.Admin that can report on other members. See
+// server/health/diagnostics.ts.
 
 import type { DiagnosticReport, Diagnostics } from "../server/health/diagnostics.ts";
 import { encodeEventsResponse } from "../wire/generated/messages/quorate.ts";
@@ -11,18 +11,16 @@ import { sendBytes, unaryRpc } from "./common/send.ts";
 
 export function diagnosticsMethods(
   { headers }: Pick<ServiceContext, "headers">,
-  diagnostics: Pick<Diagnostics, "fetch">,
+  diagnostics: Pick<Diagnostics, "fetch" | "inspectLeases">,
 ): [string, Method][] {
   const respond = (call: UnaryCall, report: DiagnosticReport, memberId: bigint): void => {
-    const token = call.metadata("token") ?? call.metadata("authorization");
-    const certificateName = call.clientInfo.commonName;
-    diagnostics.fetch({ report, memberId, token, certificateName }, (response) => {
+    diagnostics.fetch({ report, memberId, ...credentialsOf(call) }, (response) => {
       if (response instanceof RpcError) {
         call.fail(response);
         return;
       }
       // `response` has no header, so prepend a message that contains only the header. Concatenated
-      // protobuf messages merge, and the header is field 1 of all three response types, so an
+      // protobuf messages merge, and the header is field 1 of all these response types, so an
       // EventsResponse works for each of them.
       sendBytes(
         call,
@@ -41,5 +39,17 @@ export function diagnosticsMethods(
     }),
     unaryRpc(Paths.Admin.Events, (call, { memberId }) => respond(call, "events", memberId)),
     unaryRpc(Paths.Admin.Activity, (call, { memberId }) => respond(call, "activity", memberId)),
+    unaryRpc(Paths.Admin.BackupList, (call, { memberId }) => respond(call, "backups", memberId)),
+    unaryRpc(Paths.Admin.Leases, (call, request, send) => {
+      diagnostics.inspectLeases(request, credentialsOf(call), (response) => {
+        if (response instanceof RpcError) call.fail(response);
+        else send({ ...response, header: headers.encode() });
+      });
+    }),
   ];
+}
+
+function credentialsOf(call: UnaryCall) {
+  const token = call.metadata("token") ?? call.metadata("authorization");
+  return { token, certificateName: call.clientInfo.commonName };
 }

@@ -6,6 +6,8 @@
 // revision, it may have been deleted earlier. The API has no other way to find that deletion than
 // a watch that replays the whole retained history, which is expensive and therefore done only once.
 
+import { shellWord } from "../base/printable.ts";
+
 export interface Deletion {
   /** One character per byte. */
   readonly key: string;
@@ -82,6 +84,16 @@ export async function* walkHistory<Version>(
     yield { kind: "delete", revision: deletedAt };
     at = deletedAt - 1;
   }
+}
+
+/** Returns the command that undoes a revision. After a deletion, it leaves existing keys alone. */
+export function revertCommandText(
+  prefix: string,
+  { revision, deletes }: { readonly revision: number; readonly deletes: number },
+): string {
+  const flags = `--to-revision ${revision - 1}${deletes > 0 ? " --only restore" : ""}`;
+  const word = shellWord(prefix);
+  return `etcdctl revert ${prefix.startsWith("-") ? `${flags} -- ${word}` : `${word} ${flags}`}`;
 }
 
 /** Explains the "end" step of a history. */

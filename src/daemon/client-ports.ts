@@ -49,6 +49,7 @@ import type { MemberStatus } from "../server/member/status.ts";
 import { GRPC_OVERHEAD_BYTES } from "../server/options.ts";
 import { identify } from "../server/usage/client-identity.ts";
 import type { ClientSelector, RestartRisk } from "../wire/generated/messages/quorate.ts";
+import type { ClientInfo } from "../wire/rpc.ts";
 import {
   type HttpHandler,
   type HttpResponse,
@@ -258,6 +259,10 @@ export class ClientPorts {
     this.#isSuspended = true;
     this.#status!.isJoining = true;
     for (const server of this.#servers) server.startShedding(STATUS_REQUEST_PATTERN);
+  }
+
+  *connectedClients(): Iterable<ClientInfo> {
+    for (const server of this.#servers) yield* server.clients();
   }
 
   /** Measures the process and its host for the health report. */

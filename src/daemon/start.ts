@@ -163,6 +163,7 @@ export class RunningMember {
       listDirectory: (path, done) =>
         readdir(path, (error, names) => done(error?.code === "ENOENT" ? [] : (error ?? names))),
       hasher: (hasher ??= new BcryptHasher()),
+      connectedClients: () => this.#clientPorts.connectedClients(),
       processStats: () => this.#clientPorts.processStats(),
       cpuMs: processCpuMs,
       memory: {

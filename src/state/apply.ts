@@ -424,6 +424,7 @@ const leaseRevoke: Handler["handle"] = (state, bytes, start, end, outcome) => {
 };
 
 function* revoke({ mvcc, leases }: State, lease: Lease): Steps {
+  leases.onRevoking?.(lease);
   mvcc.begin();
   yield* deleteLeaseKeys(mvcc, lease);
   leases.remove(lease);

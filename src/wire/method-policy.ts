@@ -330,6 +330,18 @@ export const METHOD_DECLARATIONS: Readonly<Record<string, MethodDeclaration>> = 
     routes: ["/v3/admin/activity"],
     isServedByLearner: true,
   },
+  [Paths.Admin.Leases]: {
+    permission: "admin",
+    throttledAs: "read",
+    routes: ["/v3/admin/leases"],
+    isServedByLearner: true,
+  },
+  [Paths.Admin.BackupList]: {
+    permission: "admin",
+    throttledAs: "read",
+    routes: ["/v3/admin/backup/list"],
+    isServedByLearner: true,
+  },
   [Paths.Admin.MaintenanceLog]: {
     permission: "admin",
     throttledAs: "read",
@@ -389,6 +401,11 @@ export const METHOD_DECLARATIONS: Readonly<Record<string, MethodDeclaration>> = 
     throttledAs: "read",
     routes: ["/v3/admin/revision-at"],
     isServedByLearner: true,
+  },
+  [Paths.Admin.Changes]: {
+    permission: "user",
+    throttledAs: "read",
+    routes: ["/v3/admin/changes"],
   },
   [Paths.Admin.RangeChecksum]: {
     permission: "user",

@@ -40,6 +40,8 @@ export class ClientInfo {
    */
   lastWriteRow: object | null = null;
   lastReadRow: object | null = null;
+  /** Caches the result of `identifyCaller` in server/usage/client-identity.ts. */
+  identity: object | null = null;
   /**
    * The instance that represents the whole connection. Use it as the key for per-connection state.
    */
@@ -158,6 +160,8 @@ export interface StreamCall extends Caller, ResponseBuffer {
   fail(error: RpcError): void;
   /** Bytes that the transport has accepted but not sent yet. */
   readonly queuedBytes: number;
+  /** When the oldest of those bytes was queued, on the monotonic clock, if that is known. */
+  readonly queuedAtMs?: number | undefined;
   /** Calls `task` once, when `queuedBytes` has fallen to `lowWaterBytes` or less. */
   whenDrained(lowWaterBytes: number, task: () => void): void;
   /**

@@ -25,9 +25,14 @@ export class GoProgram {
     this.#lines = createInterface({ input: child.stdout })[Symbol.asyncIterator]();
   }
 
-  /** Starts the program, which opens its own session. */
-  static async start(program: string, endpoint: string, ttlSeconds: number): Promise<GoProgram> {
-    const flags = [`-endpoint=${endpoint}`, `-ttl=${ttlSeconds}`];
+  /** Starts the program, which opens its own session. `user` is "NAME:PASSWORD". */
+  static async start(
+    program: string,
+    endpoint: string,
+    ttlSeconds: number,
+    user = "",
+  ): Promise<GoProgram> {
+    const flags = [`-endpoint=${endpoint}`, `-ttl=${ttlSeconds}`, `-user=${user}`];
     const started = new GoProgram(spawn(program, flags));
     started.lease = (await started.next()).replace("session ", "");
     return started;
@@ -47,6 +52,11 @@ export class GoProgram {
   async request(command: string): Promise<string> {
     this.send(command);
     return this.next();
+  }
+
+  /** Stops the process, so that it reads nothing from its connection. */
+  freeze(): void {
+    this.#child.kill("SIGSTOP");
   }
 
   /** Kills the program, as in a crash. Its session remains until the lease expires. */

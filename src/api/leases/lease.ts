@@ -3,6 +3,7 @@
 
 import { sortIndexes } from "../../base/incremental-sort.ts";
 import type { Steps } from "../../base/job.ts";
+import { identifyCaller } from "../../server/usage/client-identity.ts";
 import { encodeLeaseKeys } from "../../state/lease/lease-keys.ts";
 import type { Lease } from "../../state/lease/leases.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -89,7 +90,9 @@ class GrantWaiter extends ProposalWaiter {
   readonly #call: UnaryCall;
 
   constructor(member: Lessor, call: UnaryCall) {
+    const client = identifyCaller(call.clientInfo, member.auth.authInfoOf(call).username);
     super(call, ({ revision, leaseId, leaseTtl }) => {
+      member.leaseRecords.granted(leaseId, client);
       send(call, grantResponse, {
         header: member.headers.encode(revision),
         id: leaseId,

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { run } from "../../../test/support/fake-etcdctl.ts";
-import { encodeWritersResponse } from "../../wire/generated/messages/quorate.ts";
+import { encodeActivityResponse } from "../../wire/generated/messages/quorate.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { CARRIAGE_RETURN, ESCAPE, type OutputChunk, toBytes } from "./console.ts";
 
@@ -21,9 +21,10 @@ test("text is escaped, while bytes and our own controls are written as they are"
 });
 
 test("user agents, certificate names and server errors cannot control the terminal", async () => {
-  const writers = [{ certificateName: HOSTILE, address: "10.0.0.1", agent: HOSTILE, puts: 1 }];
+  const client = { certificateName: HOSTILE, address: "10.0.0.1", agent: HOSTILE };
+  const connections = [{ client, connections: 1 }];
   const respond = ({ path }: { path: string }): Uint8Array =>
-    encodeWritersResponse(path.endsWith("Writers") ? { writers } : {});
+    encodeActivityResponse(path.endsWith("Activity") ? { connections } : {});
   for (const format of ["simple", "json"]) {
     const { out } = await run(["top", "-w", format], { respond });
     assert.equal(out.split("]52;c;ZQ==").length, 3, out);

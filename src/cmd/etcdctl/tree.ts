@@ -140,6 +140,13 @@ export function topLevelCommands(): Command<CtlSession>[] {
           load: async () => (await import("./commands/lease.ts")).leaseGrant,
         },
         {
+          name: "inspect",
+          arguments: "[prefix]",
+          short: "Shows who holds or waits for locks, who renews leases, and whose lease expired",
+          noAbbreviation: true,
+          load: async () => (await import("./commands/admin/lease-inspect.ts")).leaseInspect,
+        },
+        {
           name: "keep-alive",
           arguments: "[options] <leaseID>",
           short: "Keeps a lease alive",
@@ -510,7 +517,7 @@ const quorateCommands: readonly Command<CtlSession>[] = [
   {
     name: "top",
     arguments: "[prefix]",
-    short: "Shows the busiest prefixes, writers and readers",
+    short: "Shows the busiest prefixes, and who is writing, reading and watching",
     ...quorateDefaults,
     load: async () => (await import("./commands/admin/top.ts")).topCommand,
   },
@@ -547,7 +554,7 @@ const quorateCommands: readonly Command<CtlSession>[] = [
   {
     name: "history",
     arguments: "<key>",
-    short: "Lists the versions and deletions of a key",
+    short: "Lists the changes and deletions of a key or prefix",
     ...quorateDefaults,
     load: async () => (await import("./commands/admin/history.ts")).historyCommand,
   },

@@ -139,6 +139,10 @@ export class GrpcCall implements UnaryCall, StreamCall, ResponseStream, StreamSi
     return this.#stream.sender.buffer;
   }
 
+  get queuedAtMs(): number | undefined {
+    return this.#stream.backlog?.first?.queuedAtMs;
+  }
+
   get queuedBytes(): number {
     return this.#stream.queuedBytes;
   }

@@ -48,7 +48,8 @@ export class SendQueue {
     this.#frames.acks.release();
     if (!stream.headersSent) this.#frames.writeGrpcHead(stream);
     const backlog = ensureBacklog(stream);
-    const data: QueuedData = { bytes, offset: 0, next: null };
+    const queuedAtMs = this.#outbox.clock.monotonicMs();
+    const data: QueuedData = { bytes, queuedAtMs, offset: 0, next: null };
     if (backlog.last === null) backlog.first = data;
     else backlog.last.next = data;
     backlog.last = data;
@@ -199,6 +200,7 @@ function ensureBacklog(stream: Http2Stream): Backlog {
 
 interface QueuedData {
   readonly bytes: Uint8Array;
+  readonly queuedAtMs: number;
   offset: number;
   next: QueuedData | null;
 }

@@ -19,7 +19,7 @@ import { every } from "../../io/every.ts";
 import type { Clock, Timer } from "../../io/io.ts";
 import { JobQueue } from "../../io/job-queue.ts";
 import { SharedBudget } from "../../io/shared-budget.ts";
-import type { HttpHandler, MethodTable, RejectedConnection } from "../../wire/rpc.ts";
+import type { ClientInfo, HttpHandler, MethodTable, RejectedConnection } from "../../wire/rpc.ts";
 import { GrpcMetrics } from "../grpc/metrics.ts";
 import { GrpcService } from "../grpc/service.ts";
 import { Http1Server } from "../http1/server.ts";
@@ -178,6 +178,12 @@ export class ClientServer {
 
   get connectionCount(): number {
     return this.#sockets.size;
+  }
+
+  /** Yields the client of each connection whose protocol is known. */
+  *clients(): Iterable<ClientInfo> {
+    for (const { clientInfo } of this.#connections) yield clientInfo;
+    for (const { clientInfo } of this.#http1.connections) yield clientInfo;
   }
 
   /** Returns the client network that has the most connections. */

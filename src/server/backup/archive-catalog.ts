@@ -96,7 +96,7 @@ const NAME_RESOLUTION_MS = 1000;
  * off `trustsSummaries`, which costs one listing per directory.
  */
 export async function readCatalog(
-  source: ArchiveSource,
+  source: Pick<ArchiveSource, "list">,
   onBadFile?: OnBadFile,
   { trustsSummaries = true }: { readonly trustsSummaries?: boolean } = {},
 ): Promise<Timeline[]> {
@@ -136,7 +136,7 @@ export async function readCatalog(
 
 /** Returns a member's runs, and adds the paths with an unknown format to `unrecognized`. */
 async function readRuns(
-  source: ArchiveSource,
+  source: Pick<ArchiveSource, "list">,
   { memberId, root, trustsSummaries }: { memberId: string; root: string; trustsSummaries: boolean },
   unrecognized: string[],
 ): Promise<Run[]> {
@@ -182,7 +182,7 @@ export async function listSegments(
 }
 
 async function listFiles(
-  source: ArchiveSource,
+  source: Pick<ArchiveSource, "list">,
   directory: string,
   unrecognized: string[],
 ): Promise<string[]> {

@@ -43,6 +43,7 @@ import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
 import { COMPRESSED_SUFFIX } from "../../storage/backup/compression.ts";
 import { type DataDir, makeDirectoryDurably } from "../../storage/data-dir.ts";
 import { Records } from "../../storage/local-record-table.ts";
+import type { BackupListResponseInit } from "../../wire/generated/messages/quorate.ts";
 import type { BackupOptions } from "../options.ts";
 import type { EventLog } from "../usage/event-log.ts";
 import type { Archiver } from "./archiver.ts";
@@ -69,6 +70,7 @@ import {
 } from "./backup-store.ts";
 import type { DiskReserve } from "./disk-reserve.ts";
 import { planFormerMemberCleanup } from "./former-members.ts";
+import { BackupListing } from "./listing.ts";
 import { compressSnapshot, verifySnapshot, writeSnapshot } from "./snapshot-file.ts";
 
 export interface BackupsDeps {
@@ -163,6 +165,7 @@ export class Backups {
   #stuckReason: string | undefined;
   readonly #prefix: string;
   readonly #store: FullBackupStore;
+  readonly #listing: BackupListing;
   /** Where a backup is written and verified. */
   readonly #workDirectory: string;
   /** More about `latest`; undefined if that backup is from before a restart. */
@@ -188,6 +191,7 @@ export class Backups {
     const { disk, listDirectory, options, staging } = deps;
     this.#deps = deps;
     this.#store = staging?.store ?? directoryStore(disk, listDirectory, options.directory);
+    this.#listing = new BackupListing({ ...deps, store: this.#store });
     this.#workDirectory = staging?.directory ?? options.directory;
     // Export both counters from the start. Prometheus misses an increase if it never scraped the 0.
     for (const result of ["good", "failed"]) this.results.with(result);
@@ -651,6 +655,11 @@ export class Backups {
   #awaitDestination<T>(task: Task<T>, report?: (failure: string) => void): Task<T> {
     const what = `${this.#deps.options.directory} has not responded`;
     return this.#reportIfStuck(task, DIRECTORY_TIMEOUT_MS, what, report);
+  }
+
+  /** Lists the backups of all members at this destination. Throws like `BackupListing.read`. */
+  *list(): Task<BackupListResponseInit> {
+    return { ...(yield* this.#listing.read()), location: this.#pathOf("") };
   }
 
   /** Also shows that the destination is responding, so that a synchronous call will not hang. */

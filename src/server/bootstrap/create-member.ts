@@ -14,6 +14,7 @@ import { WatchableStore } from "../../state/watch/watchable-store.ts";
 import { WAL_RESERVE_BYTES } from "../../storage/disk-space.ts";
 import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
 import { HeaderTemplate } from "../../wire/kv-responses.ts";
+import type { ClientInfo } from "../../wire/rpc.ts";
 import type { InternalWriter } from "../admission/internal-write.ts";
 import type { ProcessMemory } from "../admission/memory-admission.ts";
 import { type AdmissionSubsystem, createAdmission } from "../admission/subsystem.ts";
@@ -64,6 +65,8 @@ export interface MemberDeps extends MemberCallbacks, BackupHost {
   readonly hasher?: PasswordHasher;
   /** If omitted, the resource usage of the process and its host is unknown. */
   readonly processStats?: () => ProcessStats;
+  /** Returns the client of each open connection. If omitted, none is reported. */
+  readonly connectedClients?: () => Iterable<ClientInfo>;
   /** Returns the CPU time of the process, cheaply. If omitted, it is assumed to use none. */
   readonly cpuMs?: () => number;
   /** If omitted, memory is unlimited. */
@@ -260,6 +263,9 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   );
   const { backups, archiver } = backup;
   const health: HealthSubsystem = createHealth(core, {
+    leases,
+    readyOrWait: replication.readyOrWait,
+    connectedClients: deps.connectedClients,
     auth,
     lockouts,
     reads: replication.reads,
@@ -453,6 +459,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     prefixQuotas: admission.prefixQuotas,
     memory: admission.memory,
     leaseClock: leases.clock,
+    leaseRecords: leases.records,
     leaseForwarding: leases.forwarding,
     nextLeaseId: leases.nextId,
     leadership: cluster.leadership,

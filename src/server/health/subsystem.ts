@@ -4,7 +4,7 @@ import type { Authentication } from "../auth/authentication.ts";
 import type { MemberCore } from "../core.ts";
 import type { EventLog } from "../usage/event-log.ts";
 import type { UsageMonitor } from "../usage/usage-monitor.ts";
-import { Diagnostics } from "./diagnostics.ts";
+import { Diagnostics, type DiagnosticsSources } from "./diagnostics.ts";
 import { Elections } from "./elections.ts";
 import { FollowerLagMeter } from "./follower-lag.ts";
 import { Health, type HealthSources } from "./health.ts";
@@ -24,7 +24,8 @@ export interface HealthSubsystem {
   readonly outages: OutageRecorder;
 }
 
-interface HealthSubsystemDeps extends HealthSources {
+interface HealthSubsystemDeps extends HealthSources, DiagnosticsSources {
+  readonly backups: HealthSources["backups"] & DiagnosticsSources["backups"];
   readonly auth: Pick<Authentication, "checkAdminCall">;
   readonly reads: WaitMonitorDeps["reads"];
   readonly peerStatus: HealthSources["peerStatus"] & WaitMonitorDeps["peerStatus"];
@@ -35,7 +36,7 @@ interface HealthSubsystemDeps extends HealthSources {
 
 export function createHealth(core: MemberCore, deps: HealthSubsystemDeps): HealthSubsystem {
   const { random } = core;
-  const { auth, usage, events, cpuMs } = deps;
+  const { events, cpuMs } = deps;
   const starvation = new StarvationMeter({ ...core, random: random.fork("starvation"), cpuMs });
   const links = new LinkMonitor({ ...core, starvation });
   const followerLag = new FollowerLagMeter(core);
@@ -53,6 +54,6 @@ export function createHealth(core: MemberCore, deps: HealthSubsystemDeps): Healt
     waits,
     instanceId,
   });
-  const diagnostics = new Diagnostics({ ...core, auth, usage, events });
+  const diagnostics = new Diagnostics({ ...core, ...deps });
   return { reporter, diagnostics, links, followerLag, starvation, elections, waits, outages };
 }

@@ -9,10 +9,12 @@ import { LeaseClock } from "./clock.ts";
 import { LeaseForwarding } from "./forwarding.ts";
 import { LeaseIds } from "./lease-ids.ts";
 import { PendingRevokes } from "./pending-revokes.ts";
+import { LeaseRecords } from "./records.ts";
 
 export interface LeaseSubsystem {
   readonly clock: LeaseClock;
   readonly forwarding: LeaseForwarding;
+  readonly records: LeaseRecords;
   /** Returns a positive ID that no lease has. */
   readonly nextId: () => bigint;
 }
@@ -42,5 +44,6 @@ export function createLeases(core: MemberCore, deps: LeaseSubsystemDeps): LeaseS
   });
   const forwarding = new LeaseForwarding({ ...core, isPrimary: () => clock.isPrimary });
   const ids = new LeaseIds(memberId, core.clock.wallMs(), state.leases);
-  return { clock, forwarding, nextId: ids.next };
+  const records = new LeaseRecords({ ...core, leases: state.leases, leaseClock: clock });
+  return { clock, forwarding, records, nextId: ids.next };
 }

@@ -35,6 +35,7 @@ import type { Repair } from "../integrity/repair.ts";
 import type { Scrubber } from "../integrity/scrubber.ts";
 import type { LeaseClock } from "../leases/clock.ts";
 import type { LeaseForwarding } from "../leases/forwarding.ts";
+import type { LeaseRecords } from "../leases/records.ts";
 import type { Compactor } from "../maintenance/compactor.ts";
 import type { Defragmenter } from "../maintenance/defragmenter.ts";
 import type { MaintenanceScheduler } from "../maintenance/scheduler.ts";
@@ -99,6 +100,7 @@ export interface Member {
 
   readonly leaseClock: LeaseClock;
   readonly leaseForwarding: LeaseForwarding;
+  readonly leaseRecords: LeaseRecords;
   /** Returns a positive ID that no lease has. */
   readonly nextLeaseId: () => bigint;
 

@@ -213,6 +213,7 @@ export class Reactions implements ApplyListener {
     peers.onSnapshotInstalled();
     this.#deps.health.links.discoverPeers();
     cluster.publisher.onSnapshotInstalled();
+    this.#deps.leases.records.onSnapshotInstalled();
     backup.archiver?.onSnapshotInstalled();
     backup.backups?.onSnapshotInstalled();
     // The snapshot may contain an unfinished compaction.

@@ -1,32 +1,51 @@
 // Tracks which requests of each client were slow or expensive, and which clients watch.
 //
 // Slow and expensive requests are aggregated by client, method and key range, so that one client
-// that repeats a request cannot push all other entries out of the list. Watchers are counted only
-// on demand.
+// that repeats a request cannot push all other entries out of the list. Watchers and connections
+// are counted only on demand.
 
 import type { Steps } from "../../base/job.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
+import { TopList } from "../../base/top-list.ts";
 import type { Clock } from "../../io/io.ts";
 import type { WatchStream } from "../../state/watch/watcher.ts";
-import type { ClientWatches, CostlyRequest } from "../../wire/generated/messages/quorate.ts";
+import {
+  type ClientConnections,
+  type ClientSelector,
+  type ClientWatches,
+  type CostlyRequest,
+  newClientConnections,
+  newClientWatches,
+} from "../../wire/generated/messages/quorate.ts";
 import type { RangeView } from "../../wire/kv-requests.ts";
 import type { ClientInfo } from "../../wire/rpc.ts";
-import { clientIdOf, identify } from "./client-identity.ts";
+import { clientIdOf, clientOfConnection, identify, identifyCaller } from "./client-identity.ts";
 import { type ClientTable, lastReadUser, lastWriteUser, MAX_CLIENTS } from "./client-table.ts";
 
 export const MAX_COSTLY_REQUESTS = 100;
 /** A read is expensive if its response exceeds either of these limits. */
 export const EXPENSIVE_KEYS = 1000;
 export const EXPENSIVE_BYTES: number = 1024 * 1024;
-/** Longer keys are truncated. */
+/** Longer keys are truncated in reports. */
 const MAX_KEY_BYTES = 256;
-/** The cost of counting the watchers of one stream. */
-const STREAM_COST_US = 0.5;
+/** The cost of grouping one stream or connection. */
+const ROW_COST_US = 2;
+const WATCHER_COST_US = 0.1;
+/**
+ * The number of clients that one report can tell apart. It far exceeds the number that is listed,
+ * so that the heaviest client is found even if it connected last.
+ */
+const MAX_GROUPED_CLIENTS = 20_000;
 
 /** The bounds of a range, with one character per byte. */
 export interface KeyBounds {
   readonly key: string;
   readonly rangeEnd: string;
+}
+
+/** Converts a key with one character per byte to the form in which reports show it. */
+export function reportedKey(key: string): Uint8Array {
+  return new Uint8Array(latin1Bytes(key.slice(0, MAX_KEY_BYTES)));
 }
 
 /** Copies the bounds of a range request out of the connection's read buffer. */
@@ -54,7 +73,7 @@ interface CompletedRequest {
 export interface WatchingCall {
   readonly clientInfo: ClientInfo;
   readonly username: string;
-  readonly stream: Pick<WatchStream, "watchers" | "unsyncedCount">;
+  readonly stream: Pick<WatchStream, "watchers" | "unsyncedCount" | "sink">;
 }
 
 export class ClientActivity {
@@ -90,39 +109,44 @@ export class ClientActivity {
     return [...this.#costly.values()].reverse();
   }
 
-  /** Groups the open Watch calls by client. */
-  *countWatchers(): Steps<ClientWatches[]> {
-    const rows = new Map<string, ClientWatches>();
-    for (const call of this.watchCalls) {
-      const clientId = clientIdOf(call.clientInfo, call.username);
-      // Clients beyond the limit share the overflow row, whose ID is "".
-      const id = rows.has(clientId) || rows.size < MAX_CLIENTS ? clientId : "";
-      const row = rows.get(id) ?? {
-        client: id === "" ? undefined : identify(call.clientInfo, call.username),
-        streams: 0,
-        watchers: 0,
-        unsyncedWatchers: 0,
-      };
-      rows.set(id, row);
-      row.streams++;
-      row.watchers += call.stream.watchers.size;
-      row.unsyncedWatchers += call.stream.unsyncedCount;
-      yield STREAM_COST_US;
+  /** Groups the open Watch calls by client. Lags are relative to `revision` and `nowMs`. */
+  *countWatchers(revision: number, nowMs: number): Steps<ClientWatches[]> {
+    const groups = new ClientGroups(newClientWatches, addWatches);
+    for (const { clientInfo, username, stream } of this.watchCalls) {
+      let lagRevisions = 0;
+      for (const { state, nextRevision } of stream.unsyncedCount > 0
+        ? stream.watchers.values()
+        : []) {
+        if (state === "unsynced")
+          lagRevisions = Math.max(lagRevisions, revision + 1 - nextRevision);
+        yield WATCHER_COST_US;
+      }
+      groups.add({
+        client: identifyCaller(clientInfo, username),
+        streams: 1,
+        watchers: stream.watchers.size,
+        unsyncedWatchers: stream.unsyncedCount,
+        lagRevisions,
+        queuedBytes: stream.sink.queuedBytes,
+        queuedMs: Math.max(0, Math.round(nowMs - (stream.sink.queuedAtMs ?? nowMs))),
+      });
+      yield ROW_COST_US;
     }
-    return [...rows.values()];
+    return yield* groups.first((a, b) => b.queuedBytes - a.queuedBytes || b.watchers - a.watchers);
   }
 
   #recordCostly(clientInfo: ClientInfo, user: string, request: CompletedRequest): void {
     const { method, bounds: { key, rangeEnd } = { key: "", rangeEnd: "" } } = request;
+    const client = identify(clientInfo, user);
     // A paginated list starts each page at another key, but all pages have the same range end.
     // Grouping by range end therefore combines the pages into one entry.
-    const id = `${clientIdOf(clientInfo, user)}\n${method}\n${rangeEnd || key}`;
+    const id = `${clientIdOf(client)}\n${method}\n${rangeEnd || key}`;
     const previous = this.#costly.get(id);
     this.#costly.delete(id);
     // The entry shows the lowest start key of all its requests.
     const [firstKey = key] = previous === undefined ? [] : [key, latin1(previous.key)].sort();
     this.#costly.set(id, {
-      client: identify(clientInfo, user),
+      client,
       method: method.slice(method.lastIndexOf("/") + 1),
       key: latin1Bytes(firstKey),
       rangeEnd: latin1Bytes(rangeEnd),
@@ -135,5 +159,63 @@ export class ClientActivity {
     if (this.#costly.size > MAX_COSTLY_REQUESTS) {
       this.#costly.delete(this.#costly.keys().next().value!);
     }
+  }
+}
+
+/** Groups open connections by client. */
+export function* countConnections(connections: Iterable<ClientInfo>): Steps<ClientConnections[]> {
+  const groups = new ClientGroups(newClientConnections, (total, row) => {
+    total.connections += row.connections;
+  });
+  for (const connection of connections) {
+    groups.add({ client: clientOfConnection(connection), connections: 1 });
+    yield ROW_COST_US;
+  }
+  return yield* groups.first((a, b) => b.connections - a.connections);
+}
+
+function addWatches(total: ClientWatches, row: ClientWatches): void {
+  total.streams += row.streams;
+  total.watchers += row.watchers;
+  total.unsyncedWatchers += row.unsyncedWatchers;
+  total.queuedBytes += row.queuedBytes;
+  total.lagRevisions = Math.max(total.lagRevisions, row.lagRevisions);
+  total.queuedMs = Math.max(total.queuedMs, row.queuedMs);
+}
+
+/** Adds up rows by client, for one report. */
+class ClientGroups<Row extends { client: ClientSelector | undefined }> {
+  readonly #rows = new Map<string, Row>();
+  readonly #newRow: () => Row;
+  readonly #merge: (total: Row, row: Row) => void;
+  #others: Row | undefined;
+
+  constructor(newRow: () => Row, merge: (total: Row, row: Row) => void) {
+    this.#newRow = newRow;
+    this.#merge = merge;
+  }
+
+  add(row: Row & { client: ClientSelector }): void {
+    const id = clientIdOf(row.client);
+    const total = this.#rows.get(id);
+    if (total !== undefined) this.#merge(total, row);
+    else if (this.#rows.size < MAX_GROUPED_CLIENTS) this.#rows.set(id, row);
+    else this.#addToOthers(row);
+  }
+
+  /** Returns the first MAX_CLIENTS rows in this order, and one without a client for any others. */
+  *first(compare: (a: Row, b: Row) => number): Steps<Row[]> {
+    const listed = new TopList(MAX_CLIENTS, compare);
+    for (const row of this.#rows.values()) {
+      const dropped = listed.add(row);
+      if (dropped !== undefined) this.#addToOthers(dropped);
+      yield ROW_COST_US;
+    }
+    return this.#others === undefined ? listed.take() : [...listed.take(), this.#others];
+  }
+
+  #addToOthers(row: Row): void {
+    this.#others ??= this.#newRow();
+    this.#merge(this.#others, row);
   }
 }

@@ -23,9 +23,24 @@ export function identify(
   };
 }
 
+/** Like `identify`, but also remembers the result as the client that is using the connection. */
+export function identifyCaller(clientInfo: ClientInfo, user: string): ClientSelector {
+  const { connection, agent } = clientInfo;
+  const cached = connection.identity as ClientSelector | null;
+  if (cached?.user === user && cached.agent === truncateName(agent)) return cached;
+  const identity = identify(clientInfo, user);
+  connection.identity = identity;
+  return identity;
+}
+
+/** Returns the client that is using a connection. Its user is "" until a request has named one. */
+export function clientOfConnection(connection: ClientInfo): ClientSelector {
+  return (connection.identity as ClientSelector | null) ?? identify(connection, "");
+}
+
 /** Returns the client's identity as a key for a Map. It is never empty. */
-export function clientIdOf({ commonName, remoteAddress, agent }: ClientInfo, user: string): string {
-  return `${user}\n${truncateName(commonName)}\n${hostOf(remoteAddress)}\n${truncateName(agent)}`;
+export function clientIdOf({ user, certificateName, address, agent }: ClientSelector): string {
+  return `${user}\n${certificateName}\n${address}\n${agent}`;
 }
 
 /**

@@ -12,7 +12,7 @@ test("a client is identified by certificate, address and user agent, not by its 
   }
   const other = new ClientInfo("10.0.0.1:9", "kube-apiserver", "etcdctl");
   clients.recordWrite(other, "", WriteKind.Delete, 7, 6);
-  clients.recordRejectedWrite(other, "");
+  clients.recordRejectedWrite(other, "", 6);
   assert.deepEqual(
     clients
       .topWriters(9)
@@ -83,7 +83,7 @@ test("users that share a connection are counted separately, even if they are onl
   const client = new ClientInfo("10.0.0.1:1", "", "proxy");
   for (const user of ["alice", "bob", "alice"])
     clients.recordWrite(client, user, WriteKind.Put, 1, 0);
-  clients.recordRejectedWrite(client, "carol");
+  clients.recordRejectedWrite(client, "carol", 0);
   assert.deepEqual(
     clients
       .topWriters(9)
@@ -150,21 +150,16 @@ test("user agents that are reported alike share a row, so that no metric series 
   assert.equal(clients.topWriters(9).length, 1);
 });
 
-test("current writers outrank past ones, which are eventually forgotten", () => {
+test("a new writer outranks departed ones within seconds, and they are forgotten after a day", () => {
   const clients = new ClientTable(3);
-  const write = (host: string, count: number): void => {
+  const write = (host: string, count: number, nowMs: number): void => {
     const clientInfo = new ClientInfo(`${host}:1`);
-    for (let i = 0; i < count; i++) clients.recordWrite(clientInfo, "", WriteKind.Put, 1, 0);
+    for (let i = 0; i < count; i++) clients.recordWrite(clientInfo, "", WriteKind.Put, 1, nowMs);
   };
-  const runFor = (hours: number): string[] => {
-    for (let minute = 0; minute < 60 * hours; minute++) {
-      write("new-1", 2);
-      write("new-2", 1);
-      clients.decayWriters();
-    }
-    return clients.topWriters(9).map(({ client }) => client.address);
-  };
-  for (const host of ["old-1", "old-2", "old-3"]) write(host, 10_000);
-  assert.deepEqual(runFor(12), ["new-1", "new-2", "old-3"]);
-  assert.deepEqual(runFor(36), ["new-1", "new-2"]);
+  const ranking = () => clients.topWriters(9).map(({ client }) => client.address);
+  for (const host of ["old-1", "old-2", "old-3"]) write(host, 500, 0);
+  write("new", 200, 5000);
+  assert.deepEqual(ranking(), ["new", "old-2", "old-3"]);
+  clients.decayWriters(24 * 3600_000 + 1);
+  assert.deepEqual(ranking(), ["new"]);
 });

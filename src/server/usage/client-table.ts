@@ -17,17 +17,18 @@
 // never be kept here (see admission/rate-limiter.ts).
 
 import { assert } from "../../base/assert.ts";
+import { maxOf } from "../../base/lists.ts";
 import type { ClientReads, ClientSelector } from "../../wire/generated/messages/quorate.ts";
 import type { ClientInfo } from "../../wire/rpc.ts";
-import { clientIdOf, identify } from "./client-identity.ts";
+import { clientIdOf, identifyCaller } from "./client-identity.ts";
 
 /** The number of clients in each report: of writers, of readers and of watchers. */
 export const MAX_CLIENTS = 256;
 
-/** Exponential decay of the recent writes per minute. The half-life is 69 minutes. */
-const DECAY_PER_MINUTE = 0.99;
-/** A writer falls below this 23 hours after a single write, and 46 hours after a million. */
-const MIN_RECENT_WRITES = 1e-6;
+/** Exponential decay of the recent writes per 10 seconds. The half-life is 31 seconds. */
+const DECAY_PER_INTERVAL = 0.8;
+/** A writer is forgotten when it has been idle for this long. */
+const MAX_IDLE_MS = 24 * 3600_000;
 
 export const WriteKind = { Put: 0, Txn: 1, Delete: 2, Lease: 3 } as const;
 export type WriteKind = (typeof WriteKind)[keyof typeof WriteKind];
@@ -91,6 +92,8 @@ export class ClientTable {
   readonly #rows = new Map<string, ClientRow>();
   #writerCount = 0;
   #readerCount = 0;
+  /** Writes come with a cached time, which can be much older than this on an idle member. */
+  #lastDecayMs = 0;
   readonly #overflow: ClientReads = { client: undefined, reads: 0, keys: 0, bytes: 0 };
 
   constructor(maxClients: number = MAX_CLIENTS) {
@@ -110,7 +113,7 @@ export class ClientTable {
     writer.counts[kind]!++;
     writer.recentWrites++;
     writer.bytes += bytes;
-    writer.lastMs = nowMs;
+    writer.lastMs = Math.max(nowMs, this.#lastDecayMs);
     this.totalWrites++;
     this.writtenBytes += bytes;
   }
@@ -119,27 +122,34 @@ export class ClientTable {
    * Counts a write that a quota or a limit has rejected. The client is listed even if `recordWrite`
    * was never called for it, as when a throttle blocks all its writes.
    */
-  recordRejectedWrite(clientInfo: ClientInfo, user: string): void {
+  recordRejectedWrite(clientInfo: ClientInfo, user: string, nowMs: number): void {
     const writer = this.#writerOf(clientInfo, user);
     writer.rejected++;
+    writer.lastMs = Math.max(nowMs, this.#lastDecayMs);
     writer.recentWrites++;
     this.rejectedWrites++;
   }
 
-  /** Returns the busiest clients, ranked by their recent writes. */
+  /**
+   * Returns the clients that are busiest now. Recent writes are divided by the seconds for which
+   * the client has been idle, so that a finished burst does not outrank a new client.
+   */
   topWriters(limit: number): WriteCounters[] {
-    const rows = [...this.#rows.values()].filter(({ writer }) => writer !== null);
-    rows.sort((a, b) => b.writer!.recentWrites - a.writer!.recentWrites || (a.id < b.id ? -1 : 1));
-    return rows.slice(0, limit).map(({ writer }) => writer!);
+    const writers = [...this.#rows.values()].flatMap(({ writer }) => writer ?? []);
+    const latestMs = maxOf(writers.map(({ lastMs }) => lastMs));
+    const score = ({ recentWrites, lastMs }: WriteCounters): number =>
+      recentWrites / (1 + (latestMs - lastMs) / 1000);
+    return writers.sort((a, b) => score(b) - score(a)).slice(0, limit);
   }
 
-  /** Ages the recent writes, and evicts the writers that have none left. Call it every minute. */
-  decayWriters(): void {
+  /** Ages the recent writes, and evicts long-idle writers. Call it every 10 seconds. */
+  decayWriters(nowMs: number): void {
+    this.#lastDecayMs = nowMs;
     for (const row of this.#rows.values()) {
       if (row.writer === null) continue;
-      row.writer.recentWrites *= DECAY_PER_MINUTE;
-      row.writer.inheritedWeight *= DECAY_PER_MINUTE;
-      if (row.writer.recentWrites < MIN_RECENT_WRITES) this.#removeWriter(row);
+      row.writer.recentWrites *= DECAY_PER_INTERVAL;
+      row.writer.inheritedWeight *= DECAY_PER_INTERVAL;
+      if (nowMs - row.writer.lastMs > MAX_IDLE_MS) this.#removeWriter(row);
     }
   }
 
@@ -224,8 +234,9 @@ export class ClientTable {
       // If the cached row is not in the table, another connection may have added its own.
       return cached.isInTable ? cached : (this.#rows.get(cached.id) ?? cached);
     }
-    const id = clientIdOf(clientInfo, user);
-    return this.#rows.get(id) ?? new ClientRow(id, identify(clientInfo, user));
+    const client = identifyCaller(clientInfo, user);
+    const id = clientIdOf(client);
+    return this.#rows.get(id) ?? new ClientRow(id, client);
   }
 }
 

@@ -11,6 +11,7 @@ import type { State } from "../../state/state.ts";
 import type { WatchableStore } from "../../state/watch/watchable-store.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
+import type { TimeWindow } from "../../wire/generated/messages/quorate.ts";
 import type { MemberOptions } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import { ClientActivity } from "./client-activity.ts";
@@ -93,6 +94,21 @@ export class UsageMonitor {
 
   get uptimeMs(): number {
     return this.#deps.clock.monotonicMs() - this.#startedMs;
+  }
+
+  /** Returns a function that finds the samples between which an applied revision was created. */
+  revisionTimes(): (revision: number) => TimeWindow {
+    const { clock } = this.#deps;
+    const nowMs = clock.monotonicMs();
+    const offsetMs = clock.wallMs() - nowMs;
+    const samples = this.timeSeries.readings("revision");
+    return (revision) => {
+      const at = samples.findLastIndex(({ value }) => value < revision);
+      return {
+        afterUnixMs: at < 0 ? 0 : Math.floor(samples[at]!.atMs + offsetMs),
+        beforeUnixMs: Math.ceil((samples[at + 1]?.atMs ?? nowMs) + offsetMs),
+      };
+    };
   }
 
   /** Returns the current sizes for the forecast. */
@@ -197,9 +213,9 @@ export class UsageMonitor {
     if (atMs - this.#lastGrowthCheckMs >= GROWTH_CHECK_INTERVAL_MS) {
       this.#lastGrowthCheckMs = atMs;
       this.#updatePrefixTrends();
-      this.clients.decayWriters();
-      this.clients.evictIdleReaders();
     }
+    this.clients.decayWriters(atMs);
+    this.clients.evictIdleReaders();
   }
 
   #updatePrefixTrends(): void {

@@ -61,6 +61,8 @@ export interface Lease {
    */
   totalAttachments: number;
   readonly lastAttached: number[];
+  /** Belongs to server/leases/records.ts. It differs between members, so apply must not read it. */
+  lastServed: object | null;
 }
 
 /** Notified of lease changes. The expiry tracker implements it. */
@@ -72,6 +74,8 @@ export interface LeaseListener {
 
 export class Leases implements LeaseAttachments {
   listener: LeaseListener | undefined;
+  /** Called when a revocation begins, while the lease still has its keys. */
+  onRevoking: ((lease: Lease) => void) | undefined;
 
   readonly epoch: LeaseEpoch;
   readonly #records: RecordStore;
@@ -242,6 +246,7 @@ function newLease(id: bigint, ttl: number): Lease {
     keySlots: new ShardedMap(),
     totalAttachments: 0,
     lastAttached: [],
+    lastServed: null,
   };
 }
 

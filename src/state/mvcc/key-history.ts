@@ -315,6 +315,10 @@ export class KeyHistory {
     return this.#nextOf(isTombstone ? this.#nextOf(this.#nextOf(node)) : node);
   }
 
+  isTombstoneNode(node: number): boolean {
+    return this.#wordOf(node, NODE_SUB) >= TOMBSTONE_FLAG;
+  }
+
   /** Drops all revisions of the slot. */
   clear(slot: number): void {
     const { doubles, words } = this.#rows[slot >>> BLOCK_BITS]!;

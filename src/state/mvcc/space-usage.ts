@@ -242,6 +242,6 @@ export class SpaceUsage {
 /**
  * Reports whether the key is named like etcd's lock and election keys: `<prefix>/<lease in hex>`.
  */
-function endsWithLease(key: string, lease: bigint): boolean {
+export function endsWithLease(key: string, lease: bigint): boolean {
   return key.endsWith(`/${lease.toString(16)}`);
 }

@@ -118,6 +118,7 @@ export type WatchSink = Pick<
   | "sendMessageChunks"
   | "trySendParts"
   | "queuedBytes"
+  | "queuedAtMs"
   | "whenDrained"
 >;
 

@@ -7,14 +7,20 @@ import {
 import {
   ActivityRequest_DESCRIPTOR,
   ActivityResponse_DESCRIPTOR,
+  BackupListRequest_DESCRIPTOR,
+  BackupListResponse_DESCRIPTOR,
   BackupRequest_DESCRIPTOR,
   BackupResponse_DESCRIPTOR,
+  ChangesRequest_DESCRIPTOR,
+  ChangesResponse_DESCRIPTOR,
   EventsRequest_DESCRIPTOR,
   EventsResponse_DESCRIPTOR,
   ForecastRequest_DESCRIPTOR,
   ForecastResponse_DESCRIPTOR,
   HealthReport_DESCRIPTOR,
   HealthReportRequest_DESCRIPTOR,
+  LeasesRequest_DESCRIPTOR,
+  LeasesResponse_DESCRIPTOR,
   MaintenanceLogRequest_DESCRIPTOR,
   MaintenanceLogResponse_DESCRIPTOR,
   QuotasRequest_DESCRIPTOR,
@@ -207,6 +213,9 @@ export interface MethodTypes {
   "/quoratepb.Admin/TimeSeries": { request: typeof TimeSeriesRequest_DESCRIPTOR; response: typeof TimeSeriesResponse_DESCRIPTOR };
   "/quoratepb.Admin/Events": { request: typeof EventsRequest_DESCRIPTOR; response: typeof EventsResponse_DESCRIPTOR };
   "/quoratepb.Admin/Activity": { request: typeof ActivityRequest_DESCRIPTOR; response: typeof ActivityResponse_DESCRIPTOR };
+  "/quoratepb.Admin/Leases": { request: typeof LeasesRequest_DESCRIPTOR; response: typeof LeasesResponse_DESCRIPTOR };
+  "/quoratepb.Admin/Changes": { request: typeof ChangesRequest_DESCRIPTOR; response: typeof ChangesResponse_DESCRIPTOR };
+  "/quoratepb.Admin/BackupList": { request: typeof BackupListRequest_DESCRIPTOR; response: typeof BackupListResponse_DESCRIPTOR };
   "/quoratepb.Admin/RevisionAt": { request: typeof RevisionAtRequest_DESCRIPTOR; response: typeof RevisionAtResponse_DESCRIPTOR };
   "/quoratepb.Admin/RangeChecksum": { request: typeof RangeChecksumRequest_DESCRIPTOR; response: typeof RangeChecksumResponse_DESCRIPTOR };
   "/quoratepb.Admin/Backup": { request: typeof BackupRequest_DESCRIPTOR; response: typeof BackupResponse_DESCRIPTOR };
@@ -363,6 +372,33 @@ const ALL: readonly ServiceMethod[] = [
     effect: "read",
     request: ActivityRequest_DESCRIPTOR,
     response: ActivityResponse_DESCRIPTOR,
+  },
+  {
+    path: "/quoratepb.Admin/Leases",
+    service: "quoratepb.Admin",
+    name: "Leases",
+    kind: "unary",
+    effect: "read",
+    request: LeasesRequest_DESCRIPTOR,
+    response: LeasesResponse_DESCRIPTOR,
+  },
+  {
+    path: "/quoratepb.Admin/Changes",
+    service: "quoratepb.Admin",
+    name: "Changes",
+    kind: "unary",
+    effect: "read",
+    request: ChangesRequest_DESCRIPTOR,
+    response: ChangesResponse_DESCRIPTOR,
+  },
+  {
+    path: "/quoratepb.Admin/BackupList",
+    service: "quoratepb.Admin",
+    name: "BackupList",
+    kind: "unary",
+    effect: "read",
+    request: BackupListRequest_DESCRIPTOR,
+    response: BackupListResponse_DESCRIPTOR,
   },
   {
     path: "/quoratepb.Admin/RevisionAt",

@@ -11,6 +11,10 @@
 //	increment KEY TIMES     done, after incrementing KEY in STM transactions
 //	poll NAME MILLISECONDS  polled, for every failed TryLock; then locked KEY REVISION
 //	await NAME              like poll, but prints waiting and retries only after a deletion
+//	watch PREFIX TIMES      watching, after creating that many watches
+//	put KEY TIMES BYTES     done, after writing KEY0, KEY1 and so on
+//	flood KEY               flooding; then writes KEY in a loop
+//	delete PREFIX           deleted COUNT REVISION
 package main
 
 import (
@@ -33,8 +37,10 @@ var ctx = context.Background()
 func main() {
 	endpoint := flag.String("endpoint", "", "")
 	ttl := flag.Int("ttl", 60, "seconds")
+	user := flag.String("user", "", "NAME:PASSWORD")
 	flag.Parse()
-	client, err := clientv3.New(clientv3.Config{Endpoints: []string{*endpoint}, DialTimeout: 5 * time.Second})
+	name, password, _ := strings.Cut(*user, ":")
+	client, err := clientv3.New(clientv3.Config{Endpoints: []string{*endpoint}, DialTimeout: 5 * time.Second, Username: name, Password: password})
 	check(err)
 	session, err := concurrency.NewSession(client, concurrency.WithTTL(*ttl))
 	check(err)
@@ -110,6 +116,27 @@ func (p *program) run(command string, args []string) {
 		p.sayLocked()
 	case "await":
 		p.await(args[0])
+	case "watch":
+		for range number(args[1]) {
+			created := <-p.client.Watch(ctx, args[0], clientv3.WithPrefix(), clientv3.WithCreatedNotify())
+			check(created.Err())
+		}
+		fmt.Println("watching")
+	case "put":
+		for i := range number(args[1]) {
+			_, err := p.client.Put(ctx, args[0]+strconv.Itoa(i), strings.Repeat("v", number(args[2])))
+			check(err)
+		}
+		fmt.Println("done")
+	case "flood":
+		fmt.Println("flooding")
+		for {
+			p.increase(args[0])
+		}
+	case "delete":
+		response, err := p.client.Delete(ctx, args[0], clientv3.WithPrefix())
+		check(err)
+		fmt.Println("deleted", response.Deleted, response.Header.Revision)
 	default:
 		check(errors.New("unknown command " + command))
 	}

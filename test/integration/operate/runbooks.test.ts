@@ -65,7 +65,7 @@ test("accidental-delete recovers keys from the history and from a backup", async
   assert.match(expected, /\\xff\n\\x2d\\x78\\x0a\\x00\\xfe\\x5c/);
 
   await hosts.run("n1", "etcdctl del --prefix /shop/");
-  assert.match(await hosts.diagnose("accidental-delete"), /^ +3 \d+$/m);
+  assert.match(await hosts.diagnose("accidental-delete"), /^\d+ .* 0 +3 +\/shop\//m);
   await hosts.runRunbook("accidental-delete", "Revert the prefix");
   assert.equal(await hosts.run("n1", list), expected);
 

@@ -86,7 +86,7 @@ export class AuthModel {
     const slots = new ShardedMap<number, true>();
     for (const slot of this.#leaseKeys.keys()) slots.set(slot, true);
     // Returning a new object each time defeats the permission cache, so every key is checked.
-    const attached = { keySlots: slots, totalAttachments: 0, lastAttached: [] };
+    const attached = { keySlots: slots, totalAttachments: 0, lastAttached: [], lastServed: null };
     return {
       id,
       ttl,

@@ -2,8 +2,10 @@
 
 import type { MessageDescriptor } from "../../protobuf/descriptor.ts";
 import { describeMessage } from "../../protobuf/descriptor.ts";
+import { ExpiredLease_DESCRIPTOR, LastRenewal_DESCRIPTOR } from "../descriptors/quorate.ts";
 import { encodeMessage, newMessage, readMessage, sizeMessage, writeMessage } from "../../protobuf/message-codec.ts";
 import { Reader } from "../../protobuf/reader.ts";
+import type { ExpiredLease, ExpiredLeaseInit, LastRenewal, LastRenewalInit } from "./quorate.ts";
 
 export const ProbeRequest_DESCRIPTOR: MessageDescriptor<ProbeRequest, ProbeRequestInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.ProbeRequest", "proto3");
 export const ProbeResponse_DESCRIPTOR: MessageDescriptor<ProbeResponse, ProbeResponseInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.ProbeResponse", "proto3", "wall_ms:1u uptime_ms:2u unresponsive_ms:3u responsive_ms:4u");
@@ -19,8 +21,10 @@ export const StartRepairRequest_DESCRIPTOR: MessageDescriptor<StartRepairRequest
 export const StartRepairResponse_DESCRIPTOR: MessageDescriptor<StartRepairResponse, StartRepairResponseInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.StartRepairResponse", "proto3");
 export const RepairProgressRequest_DESCRIPTOR: MessageDescriptor<RepairProgressRequest, RepairProgressRequestInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.RepairProgressRequest", "proto3");
 export const RepairProgressResponse_DESCRIPTOR: MessageDescriptor<RepairProgressResponse, RepairProgressResponseInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.RepairProgressResponse", "proto3", "sending:1t");
-export const DiagnosticsRequest_DESCRIPTOR: MessageDescriptor<DiagnosticsRequest, DiagnosticsRequestInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.DiagnosticsRequest", "proto3", "report:1s token:2s certificate_name:3s");
+export const DiagnosticsRequest_DESCRIPTOR: MessageDescriptor<DiagnosticsRequest, DiagnosticsRequestInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.DiagnosticsRequest", "proto3", "report:1s token:2s certificate_name:3s lease_ids:4I*");
 export const DiagnosticsResponse_DESCRIPTOR: MessageDescriptor<DiagnosticsResponse, DiagnosticsResponseInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.DiagnosticsResponse", "proto3", "report:1b");
+export const LeaseObservation_DESCRIPTOR: MessageDescriptor<LeaseObservation, LeaseObservationInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.LeaseObservation", "proto3", "id:1I served:2m is_leader:3t renewal_age_ms:4i remaining_ms:5i ended:6m", () => [LastRenewal_DESCRIPTOR, ExpiredLease_DESCRIPTOR]);
+export const LeaseReport_DESCRIPTOR: MessageDescriptor<LeaseReport, LeaseReportInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.LeaseReport", "proto3", "recorded_ms:1i observations:2m*", () => [LeaseObservation_DESCRIPTOR]);
 export const HoldLeadershipRequest_DESCRIPTOR: MessageDescriptor<HoldLeadershipRequest, HoldLeadershipRequestInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.HoldLeadershipRequest", "proto3");
 export const HoldLeadershipResponse_DESCRIPTOR: MessageDescriptor<HoldLeadershipResponse, HoldLeadershipResponseInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.HoldLeadershipResponse", "proto3");
 
@@ -484,12 +488,14 @@ export interface DiagnosticsRequest {
   report: string;
   token: string;
   certificateName: string;
+  leaseIds: bigint[];
 }
 
 export interface DiagnosticsRequestInit {
   readonly report?: string | undefined;
   readonly token?: string | undefined;
   readonly certificateName?: string | undefined;
+  readonly leaseIds?: readonly bigint[] | undefined;
 }
 
 export function newDiagnosticsRequest(): DiagnosticsRequest {
@@ -546,6 +552,82 @@ export function writeDiagnosticsResponse(m: DiagnosticsResponseInit, target: Uin
 
 export function encodeDiagnosticsResponse(m: DiagnosticsResponseInit): Uint8Array {
   return encodeMessage(DiagnosticsResponse_DESCRIPTOR, m);
+}
+
+export interface LeaseObservation {
+  id: bigint;
+  served: LastRenewal | undefined;
+  isLeader: boolean;
+  renewalAgeMs: number;
+  remainingMs: number;
+  ended: ExpiredLease | undefined;
+}
+
+export interface LeaseObservationInit {
+  readonly id?: bigint | undefined;
+  readonly served?: LastRenewalInit | Uint8Array | undefined;
+  readonly isLeader?: boolean | undefined;
+  readonly renewalAgeMs?: number | undefined;
+  readonly remainingMs?: number | undefined;
+  readonly ended?: ExpiredLeaseInit | Uint8Array | undefined;
+}
+
+export function newLeaseObservation(): LeaseObservation {
+  return newMessage(LeaseObservation_DESCRIPTOR);
+}
+
+export function decodeLeaseObservation(bytes: Uint8Array, start = 0, end: number = bytes.length): LeaseObservation {
+  return readLeaseObservation(new Reader(bytes, start, end), newLeaseObservation());
+}
+
+export function readLeaseObservation(r: Reader, m: LeaseObservation): LeaseObservation {
+  return readMessage(r, LeaseObservation_DESCRIPTOR, m);
+}
+
+export function sizeLeaseObservation(m: LeaseObservationInit): number {
+  return sizeMessage(LeaseObservation_DESCRIPTOR, m);
+}
+
+export function writeLeaseObservation(m: LeaseObservationInit, target: Uint8Array, at: number): number {
+  return writeMessage(LeaseObservation_DESCRIPTOR, m, target, at);
+}
+
+export function encodeLeaseObservation(m: LeaseObservationInit): Uint8Array {
+  return encodeMessage(LeaseObservation_DESCRIPTOR, m);
+}
+
+export interface LeaseReport {
+  recordedMs: number;
+  observations: LeaseObservation[];
+}
+
+export interface LeaseReportInit {
+  readonly recordedMs?: number | undefined;
+  readonly observations?: readonly (LeaseObservationInit | Uint8Array)[] | undefined;
+}
+
+export function newLeaseReport(): LeaseReport {
+  return newMessage(LeaseReport_DESCRIPTOR);
+}
+
+export function decodeLeaseReport(bytes: Uint8Array, start = 0, end: number = bytes.length): LeaseReport {
+  return readLeaseReport(new Reader(bytes, start, end), newLeaseReport());
+}
+
+export function readLeaseReport(r: Reader, m: LeaseReport): LeaseReport {
+  return readMessage(r, LeaseReport_DESCRIPTOR, m);
+}
+
+export function sizeLeaseReport(m: LeaseReportInit): number {
+  return sizeMessage(LeaseReport_DESCRIPTOR, m);
+}
+
+export function writeLeaseReport(m: LeaseReportInit, target: Uint8Array, at: number): number {
+  return writeMessage(LeaseReport_DESCRIPTOR, m, target, at);
+}
+
+export function encodeLeaseReport(m: LeaseReportInit): Uint8Array {
+  return encodeMessage(LeaseReport_DESCRIPTOR, m);
 }
 
 export interface HoldLeadershipRequest {

@@ -57,9 +57,24 @@ export const EventsResponse_DESCRIPTOR: MessageDescriptor<EventsResponse, Events
 export const ActivityRequest_DESCRIPTOR: MessageDescriptor<ActivityRequest, ActivityRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.ActivityRequest", "proto3", "member_id:1U");
 export const ClientReads_DESCRIPTOR: MessageDescriptor<ClientReads, ClientReadsInit> = /* @__PURE__ */ describeMessage("quoratepb.ClientReads", "proto3", "client:1m reads:2i keys:3i bytes:4i", () => [ClientSelector_DESCRIPTOR]);
 export const ClientWrites_DESCRIPTOR: MessageDescriptor<ClientWrites, ClientWritesInit> = /* @__PURE__ */ describeMessage("quoratepb.ClientWrites", "proto3", "client:1m writes:2i bytes:3i rejected:4i", () => [ClientSelector_DESCRIPTOR]);
-export const ClientWatches_DESCRIPTOR: MessageDescriptor<ClientWatches, ClientWatchesInit> = /* @__PURE__ */ describeMessage("quoratepb.ClientWatches", "proto3", "client:1m streams:2i watchers:3i unsynced_watchers:4i", () => [ClientSelector_DESCRIPTOR]);
+export const ClientWatches_DESCRIPTOR: MessageDescriptor<ClientWatches, ClientWatchesInit> = /* @__PURE__ */ describeMessage("quoratepb.ClientWatches", "proto3", "client:1m streams:2i watchers:3i unsynced_watchers:4i lag_revisions:5i queued_bytes:6i queued_ms:7i", () => [ClientSelector_DESCRIPTOR]);
+export const ClientConnections_DESCRIPTOR: MessageDescriptor<ClientConnections, ClientConnectionsInit> = /* @__PURE__ */ describeMessage("quoratepb.ClientConnections", "proto3", "client:1m connections:2i", () => [ClientSelector_DESCRIPTOR]);
 export const CostlyRequest_DESCRIPTOR: MessageDescriptor<CostlyRequest, CostlyRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.CostlyRequest", "proto3", "client:1m method:2s key:3b range_end:4b count:5i last_unix_ms:6i max_duration_us:7i max_keys:8i max_bytes:9i", () => [ClientSelector_DESCRIPTOR]);
-export const ActivityResponse_DESCRIPTOR: MessageDescriptor<ActivityResponse, ActivityResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.ActivityResponse", "proto3", "header:1m uptime_ms:2i readers:3m* writers:4m* watchers:5m* costly_requests:6m* slow_threshold_ms:7i expensive_keys:8i expensive_bytes:9i", () => [ResponseHeader_DESCRIPTOR, ClientReads_DESCRIPTOR, ClientWrites_DESCRIPTOR, ClientWatches_DESCRIPTOR, CostlyRequest_DESCRIPTOR]);
+export const ActivityResponse_DESCRIPTOR: MessageDescriptor<ActivityResponse, ActivityResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.ActivityResponse", "proto3", "header:1m uptime_ms:2i readers:3m* writers:4m* watchers:5m* costly_requests:6m* slow_threshold_ms:7i expensive_keys:8i expensive_bytes:9i connections:10m* member_ids:11U*", () => [ResponseHeader_DESCRIPTOR, ClientReads_DESCRIPTOR, ClientWrites_DESCRIPTOR, ClientWatches_DESCRIPTOR, CostlyRequest_DESCRIPTOR, ClientConnections_DESCRIPTOR]);
+export const TimeWindow_DESCRIPTOR: MessageDescriptor<TimeWindow, TimeWindowInit> = /* @__PURE__ */ describeMessage("quoratepb.TimeWindow", "proto3", "after_unix_ms:1i before_unix_ms:2i");
+export const LeasesRequest_DESCRIPTOR: MessageDescriptor<LeasesRequest, LeasesRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.LeasesRequest", "proto3", "prefix:1b limit:2n");
+export const LastRenewal_DESCRIPTOR: MessageDescriptor<LastRenewal, LastRenewalInit> = /* @__PURE__ */ describeMessage("quoratepb.LastRenewal", "proto3", "age_ms:1i client:2m earlier_client:3m is_grant:4t", () => [ClientSelector_DESCRIPTOR, ClientSelector_DESCRIPTOR]);
+export const LeaseInfo_DESCRIPTOR: MessageDescriptor<LeaseInfo, LeaseInfoInit> = /* @__PURE__ */ describeMessage("quoratepb.LeaseInfo", "proto3", "id:1I ttl_seconds:2i remaining_ms:3i key_count:4i keys:5b* last_renewal:6m", () => [LastRenewal_DESCRIPTOR]);
+export const LockContender_DESCRIPTOR: MessageDescriptor<LockContender, LockContenderInit> = /* @__PURE__ */ describeMessage("quoratepb.LockContender", "proto3", "name:1b position:2n since:3m lease:4m since_requested:5t", () => [TimeWindow_DESCRIPTOR, LeaseInfo_DESCRIPTOR]);
+export const ExpiredLease_DESCRIPTOR: MessageDescriptor<ExpiredLease, ExpiredLeaseInit> = /* @__PURE__ */ describeMessage("quoratepb.ExpiredLease", "proto3", "lease:1m revision:2i age_ms:3i confirmed:4t", () => [LeaseInfo_DESCRIPTOR]);
+export const LeasesResponse_DESCRIPTOR: MessageDescriptor<LeasesResponse, LeasesResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.LeasesResponse", "proto3", "header:1m now_unix_ms:2i contenders:3m* contender_count:4i leases:5m* lease_count:6i expired:7m* expired_count:8i recorded_ms:9i errors:10s*", () => [ResponseHeader_DESCRIPTOR, LockContender_DESCRIPTOR, LeaseInfo_DESCRIPTOR, ExpiredLease_DESCRIPTOR]);
+export const ChangesRequest_DESCRIPTOR: MessageDescriptor<ChangesRequest, ChangesRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.ChangesRequest", "proto3", "key:1b range_end:2b revision:3i limit:4n deletes_only:5t");
+export const RevisionChanges_DESCRIPTOR: MessageDescriptor<RevisionChanges, RevisionChangesInit> = /* @__PURE__ */ describeMessage("quoratepb.RevisionChanges", "proto3", "revision:1i puts:2i deletes:3i first_key:4b time:5m", () => [TimeWindow_DESCRIPTOR]);
+export const ChangesResponse_DESCRIPTOR: MessageDescriptor<ChangesResponse, ChangesResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.ChangesResponse", "proto3", "header:1m changes:2m* more:3t compact_revision:4i", () => [ResponseHeader_DESCRIPTOR, RevisionChanges_DESCRIPTOR]);
+export const BackupListRequest_DESCRIPTOR: MessageDescriptor<BackupListRequest, BackupListRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.BackupListRequest", "proto3", "member_id:1U");
+export const ListedBackup_DESCRIPTOR: MessageDescriptor<ListedBackup, ListedBackupInit> = /* @__PURE__ */ describeMessage("quoratepb.ListedBackup", "proto3", "name:1s unix_ms:2i revision:3i");
+export const RestorablePeriod_DESCRIPTOR: MessageDescriptor<RestorablePeriod, RestorablePeriodInit> = /* @__PURE__ */ describeMessage("quoratepb.RestorablePeriod", "proto3", "timeline:1s from_unix_ms:2i to_unix_ms:3i");
+export const BackupListResponse_DESCRIPTOR: MessageDescriptor<BackupListResponse, BackupListResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.BackupListResponse", "proto3", "header:1m location:2s backups:3m* periods:4m*", () => [ResponseHeader_DESCRIPTOR, ListedBackup_DESCRIPTOR, RestorablePeriod_DESCRIPTOR]);
 export const ClientSelector_DESCRIPTOR: MessageDescriptor<ClientSelector, ClientSelectorInit> = /* @__PURE__ */ describeMessage("quoratepb.ClientSelector", "proto3", "user:1s certificate_name:2s address:3s agent:4s");
 export const Throttle_DESCRIPTOR: MessageDescriptor<Throttle, ThrottleInit> = /* @__PURE__ */ describeMessage("quoratepb.Throttle", "proto3", "selector:1m writes_per_second:2i expires_in_ms:3i rejected:4i reads_per_second:5i", () => [ClientSelector_DESCRIPTOR]);
 export const ThrottleAddRequest_DESCRIPTOR: MessageDescriptor<ThrottleAddRequest, ThrottleAddRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.ThrottleAddRequest", "proto3", "selector:1m writes_per_second:2i block:3t duration_ms:4i reads_per_second:5i block_reads:6t", () => [ClientSelector_DESCRIPTOR]);
@@ -2151,6 +2166,9 @@ export interface ClientWatches {
   streams: number;
   watchers: number;
   unsyncedWatchers: number;
+  lagRevisions: number;
+  queuedBytes: number;
+  queuedMs: number;
 }
 
 export interface ClientWatchesInit {
@@ -2158,6 +2176,9 @@ export interface ClientWatchesInit {
   readonly streams?: number | undefined;
   readonly watchers?: number | undefined;
   readonly unsyncedWatchers?: number | undefined;
+  readonly lagRevisions?: number | undefined;
+  readonly queuedBytes?: number | undefined;
+  readonly queuedMs?: number | undefined;
 }
 
 export function newClientWatches(): ClientWatches {
@@ -2182,6 +2203,40 @@ export function writeClientWatches(m: ClientWatchesInit, target: Uint8Array, at:
 
 export function encodeClientWatches(m: ClientWatchesInit): Uint8Array {
   return encodeMessage(ClientWatches_DESCRIPTOR, m);
+}
+
+export interface ClientConnections {
+  client: ClientSelector | undefined;
+  connections: number;
+}
+
+export interface ClientConnectionsInit {
+  readonly client?: ClientSelectorInit | Uint8Array | undefined;
+  readonly connections?: number | undefined;
+}
+
+export function newClientConnections(): ClientConnections {
+  return newMessage(ClientConnections_DESCRIPTOR);
+}
+
+export function decodeClientConnections(bytes: Uint8Array, start = 0, end: number = bytes.length): ClientConnections {
+  return readClientConnections(new Reader(bytes, start, end), newClientConnections());
+}
+
+export function readClientConnections(r: Reader, m: ClientConnections): ClientConnections {
+  return readMessage(r, ClientConnections_DESCRIPTOR, m);
+}
+
+export function sizeClientConnections(m: ClientConnectionsInit): number {
+  return sizeMessage(ClientConnections_DESCRIPTOR, m);
+}
+
+export function writeClientConnections(m: ClientConnectionsInit, target: Uint8Array, at: number): number {
+  return writeMessage(ClientConnections_DESCRIPTOR, m, target, at);
+}
+
+export function encodeClientConnections(m: ClientConnectionsInit): Uint8Array {
+  return encodeMessage(ClientConnections_DESCRIPTOR, m);
 }
 
 export interface CostlyRequest {
@@ -2242,6 +2297,8 @@ export interface ActivityResponse {
   slowThresholdMs: number;
   expensiveKeys: number;
   expensiveBytes: number;
+  connections: ClientConnections[];
+  memberIds: bigint[];
 }
 
 export interface ActivityResponseInit {
@@ -2254,6 +2311,8 @@ export interface ActivityResponseInit {
   readonly slowThresholdMs?: number | undefined;
   readonly expensiveKeys?: number | undefined;
   readonly expensiveBytes?: number | undefined;
+  readonly connections?: readonly (ClientConnectionsInit | Uint8Array)[] | undefined;
+  readonly memberIds?: readonly bigint[] | undefined;
 }
 
 export function newActivityResponse(): ActivityResponse {
@@ -2278,6 +2337,542 @@ export function writeActivityResponse(m: ActivityResponseInit, target: Uint8Arra
 
 export function encodeActivityResponse(m: ActivityResponseInit): Uint8Array {
   return encodeMessage(ActivityResponse_DESCRIPTOR, m);
+}
+
+export interface TimeWindow {
+  afterUnixMs: number;
+  beforeUnixMs: number;
+}
+
+export interface TimeWindowInit {
+  readonly afterUnixMs?: number | undefined;
+  readonly beforeUnixMs?: number | undefined;
+}
+
+export function newTimeWindow(): TimeWindow {
+  return newMessage(TimeWindow_DESCRIPTOR);
+}
+
+export function decodeTimeWindow(bytes: Uint8Array, start = 0, end: number = bytes.length): TimeWindow {
+  return readTimeWindow(new Reader(bytes, start, end), newTimeWindow());
+}
+
+export function readTimeWindow(r: Reader, m: TimeWindow): TimeWindow {
+  return readMessage(r, TimeWindow_DESCRIPTOR, m);
+}
+
+export function sizeTimeWindow(m: TimeWindowInit): number {
+  return sizeMessage(TimeWindow_DESCRIPTOR, m);
+}
+
+export function writeTimeWindow(m: TimeWindowInit, target: Uint8Array, at: number): number {
+  return writeMessage(TimeWindow_DESCRIPTOR, m, target, at);
+}
+
+export function encodeTimeWindow(m: TimeWindowInit): Uint8Array {
+  return encodeMessage(TimeWindow_DESCRIPTOR, m);
+}
+
+export interface LeasesRequest {
+  prefix: Uint8Array;
+  limit: number;
+}
+
+export interface LeasesRequestInit {
+  readonly prefix?: Uint8Array | undefined;
+  readonly limit?: number | undefined;
+}
+
+export function newLeasesRequest(): LeasesRequest {
+  return newMessage(LeasesRequest_DESCRIPTOR);
+}
+
+export function decodeLeasesRequest(bytes: Uint8Array, start = 0, end: number = bytes.length): LeasesRequest {
+  return readLeasesRequest(new Reader(bytes, start, end), newLeasesRequest());
+}
+
+export function readLeasesRequest(r: Reader, m: LeasesRequest): LeasesRequest {
+  return readMessage(r, LeasesRequest_DESCRIPTOR, m);
+}
+
+export function sizeLeasesRequest(m: LeasesRequestInit): number {
+  return sizeMessage(LeasesRequest_DESCRIPTOR, m);
+}
+
+export function writeLeasesRequest(m: LeasesRequestInit, target: Uint8Array, at: number): number {
+  return writeMessage(LeasesRequest_DESCRIPTOR, m, target, at);
+}
+
+export function encodeLeasesRequest(m: LeasesRequestInit): Uint8Array {
+  return encodeMessage(LeasesRequest_DESCRIPTOR, m);
+}
+
+export interface LastRenewal {
+  ageMs: number;
+  client: ClientSelector | undefined;
+  earlierClient: ClientSelector | undefined;
+  isGrant: boolean;
+}
+
+export interface LastRenewalInit {
+  readonly ageMs?: number | undefined;
+  readonly client?: ClientSelectorInit | Uint8Array | undefined;
+  readonly earlierClient?: ClientSelectorInit | Uint8Array | undefined;
+  readonly isGrant?: boolean | undefined;
+}
+
+export function newLastRenewal(): LastRenewal {
+  return newMessage(LastRenewal_DESCRIPTOR);
+}
+
+export function decodeLastRenewal(bytes: Uint8Array, start = 0, end: number = bytes.length): LastRenewal {
+  return readLastRenewal(new Reader(bytes, start, end), newLastRenewal());
+}
+
+export function readLastRenewal(r: Reader, m: LastRenewal): LastRenewal {
+  return readMessage(r, LastRenewal_DESCRIPTOR, m);
+}
+
+export function sizeLastRenewal(m: LastRenewalInit): number {
+  return sizeMessage(LastRenewal_DESCRIPTOR, m);
+}
+
+export function writeLastRenewal(m: LastRenewalInit, target: Uint8Array, at: number): number {
+  return writeMessage(LastRenewal_DESCRIPTOR, m, target, at);
+}
+
+export function encodeLastRenewal(m: LastRenewalInit): Uint8Array {
+  return encodeMessage(LastRenewal_DESCRIPTOR, m);
+}
+
+export interface LeaseInfo {
+  id: bigint;
+  ttlSeconds: number;
+  remainingMs: number;
+  keyCount: number;
+  keys: Uint8Array[];
+  lastRenewal: LastRenewal | undefined;
+}
+
+export interface LeaseInfoInit {
+  readonly id?: bigint | undefined;
+  readonly ttlSeconds?: number | undefined;
+  readonly remainingMs?: number | undefined;
+  readonly keyCount?: number | undefined;
+  readonly keys?: readonly Uint8Array[] | undefined;
+  readonly lastRenewal?: LastRenewalInit | Uint8Array | undefined;
+}
+
+export function newLeaseInfo(): LeaseInfo {
+  return newMessage(LeaseInfo_DESCRIPTOR);
+}
+
+export function decodeLeaseInfo(bytes: Uint8Array, start = 0, end: number = bytes.length): LeaseInfo {
+  return readLeaseInfo(new Reader(bytes, start, end), newLeaseInfo());
+}
+
+export function readLeaseInfo(r: Reader, m: LeaseInfo): LeaseInfo {
+  return readMessage(r, LeaseInfo_DESCRIPTOR, m);
+}
+
+export function sizeLeaseInfo(m: LeaseInfoInit): number {
+  return sizeMessage(LeaseInfo_DESCRIPTOR, m);
+}
+
+export function writeLeaseInfo(m: LeaseInfoInit, target: Uint8Array, at: number): number {
+  return writeMessage(LeaseInfo_DESCRIPTOR, m, target, at);
+}
+
+export function encodeLeaseInfo(m: LeaseInfoInit): Uint8Array {
+  return encodeMessage(LeaseInfo_DESCRIPTOR, m);
+}
+
+export interface LockContender {
+  name: Uint8Array;
+  position: number;
+  since: TimeWindow | undefined;
+  lease: LeaseInfo | undefined;
+  sinceRequested: boolean;
+}
+
+export interface LockContenderInit {
+  readonly name?: Uint8Array | undefined;
+  readonly position?: number | undefined;
+  readonly since?: TimeWindowInit | Uint8Array | undefined;
+  readonly lease?: LeaseInfoInit | Uint8Array | undefined;
+  readonly sinceRequested?: boolean | undefined;
+}
+
+export function newLockContender(): LockContender {
+  return newMessage(LockContender_DESCRIPTOR);
+}
+
+export function decodeLockContender(bytes: Uint8Array, start = 0, end: number = bytes.length): LockContender {
+  return readLockContender(new Reader(bytes, start, end), newLockContender());
+}
+
+export function readLockContender(r: Reader, m: LockContender): LockContender {
+  return readMessage(r, LockContender_DESCRIPTOR, m);
+}
+
+export function sizeLockContender(m: LockContenderInit): number {
+  return sizeMessage(LockContender_DESCRIPTOR, m);
+}
+
+export function writeLockContender(m: LockContenderInit, target: Uint8Array, at: number): number {
+  return writeMessage(LockContender_DESCRIPTOR, m, target, at);
+}
+
+export function encodeLockContender(m: LockContenderInit): Uint8Array {
+  return encodeMessage(LockContender_DESCRIPTOR, m);
+}
+
+export interface ExpiredLease {
+  lease: LeaseInfo | undefined;
+  revision: number;
+  ageMs: number;
+  confirmed: boolean;
+}
+
+export interface ExpiredLeaseInit {
+  readonly lease?: LeaseInfoInit | Uint8Array | undefined;
+  readonly revision?: number | undefined;
+  readonly ageMs?: number | undefined;
+  readonly confirmed?: boolean | undefined;
+}
+
+export function newExpiredLease(): ExpiredLease {
+  return newMessage(ExpiredLease_DESCRIPTOR);
+}
+
+export function decodeExpiredLease(bytes: Uint8Array, start = 0, end: number = bytes.length): ExpiredLease {
+  return readExpiredLease(new Reader(bytes, start, end), newExpiredLease());
+}
+
+export function readExpiredLease(r: Reader, m: ExpiredLease): ExpiredLease {
+  return readMessage(r, ExpiredLease_DESCRIPTOR, m);
+}
+
+export function sizeExpiredLease(m: ExpiredLeaseInit): number {
+  return sizeMessage(ExpiredLease_DESCRIPTOR, m);
+}
+
+export function writeExpiredLease(m: ExpiredLeaseInit, target: Uint8Array, at: number): number {
+  return writeMessage(ExpiredLease_DESCRIPTOR, m, target, at);
+}
+
+export function encodeExpiredLease(m: ExpiredLeaseInit): Uint8Array {
+  return encodeMessage(ExpiredLease_DESCRIPTOR, m);
+}
+
+export interface LeasesResponse {
+  header: ResponseHeader | undefined;
+  nowUnixMs: number;
+  contenders: LockContender[];
+  contenderCount: number;
+  leases: LeaseInfo[];
+  leaseCount: number;
+  expired: ExpiredLease[];
+  expiredCount: number;
+  recordedMs: number;
+  errors: string[];
+}
+
+export interface LeasesResponseInit {
+  readonly header?: ResponseHeaderInit | Uint8Array | undefined;
+  readonly nowUnixMs?: number | undefined;
+  readonly contenders?: readonly (LockContenderInit | Uint8Array)[] | undefined;
+  readonly contenderCount?: number | undefined;
+  readonly leases?: readonly (LeaseInfoInit | Uint8Array)[] | undefined;
+  readonly leaseCount?: number | undefined;
+  readonly expired?: readonly (ExpiredLeaseInit | Uint8Array)[] | undefined;
+  readonly expiredCount?: number | undefined;
+  readonly recordedMs?: number | undefined;
+  readonly errors?: readonly string[] | undefined;
+}
+
+export function newLeasesResponse(): LeasesResponse {
+  return newMessage(LeasesResponse_DESCRIPTOR);
+}
+
+export function decodeLeasesResponse(bytes: Uint8Array, start = 0, end: number = bytes.length): LeasesResponse {
+  return readLeasesResponse(new Reader(bytes, start, end), newLeasesResponse());
+}
+
+export function readLeasesResponse(r: Reader, m: LeasesResponse): LeasesResponse {
+  return readMessage(r, LeasesResponse_DESCRIPTOR, m);
+}
+
+export function sizeLeasesResponse(m: LeasesResponseInit): number {
+  return sizeMessage(LeasesResponse_DESCRIPTOR, m);
+}
+
+export function writeLeasesResponse(m: LeasesResponseInit, target: Uint8Array, at: number): number {
+  return writeMessage(LeasesResponse_DESCRIPTOR, m, target, at);
+}
+
+export function encodeLeasesResponse(m: LeasesResponseInit): Uint8Array {
+  return encodeMessage(LeasesResponse_DESCRIPTOR, m);
+}
+
+export interface ChangesRequest {
+  key: Uint8Array;
+  rangeEnd: Uint8Array;
+  revision: number;
+  limit: number;
+  deletesOnly: boolean;
+}
+
+export interface ChangesRequestInit {
+  readonly key?: Uint8Array | undefined;
+  readonly rangeEnd?: Uint8Array | undefined;
+  readonly revision?: number | undefined;
+  readonly limit?: number | undefined;
+  readonly deletesOnly?: boolean | undefined;
+}
+
+export function newChangesRequest(): ChangesRequest {
+  return newMessage(ChangesRequest_DESCRIPTOR);
+}
+
+export function decodeChangesRequest(bytes: Uint8Array, start = 0, end: number = bytes.length): ChangesRequest {
+  return readChangesRequest(new Reader(bytes, start, end), newChangesRequest());
+}
+
+export function readChangesRequest(r: Reader, m: ChangesRequest): ChangesRequest {
+  return readMessage(r, ChangesRequest_DESCRIPTOR, m);
+}
+
+export function sizeChangesRequest(m: ChangesRequestInit): number {
+  return sizeMessage(ChangesRequest_DESCRIPTOR, m);
+}
+
+export function writeChangesRequest(m: ChangesRequestInit, target: Uint8Array, at: number): number {
+  return writeMessage(ChangesRequest_DESCRIPTOR, m, target, at);
+}
+
+export function encodeChangesRequest(m: ChangesRequestInit): Uint8Array {
+  return encodeMessage(ChangesRequest_DESCRIPTOR, m);
+}
+
+export interface RevisionChanges {
+  revision: number;
+  puts: number;
+  deletes: number;
+  firstKey: Uint8Array;
+  time: TimeWindow | undefined;
+}
+
+export interface RevisionChangesInit {
+  readonly revision?: number | undefined;
+  readonly puts?: number | undefined;
+  readonly deletes?: number | undefined;
+  readonly firstKey?: Uint8Array | undefined;
+  readonly time?: TimeWindowInit | Uint8Array | undefined;
+}
+
+export function newRevisionChanges(): RevisionChanges {
+  return newMessage(RevisionChanges_DESCRIPTOR);
+}
+
+export function decodeRevisionChanges(bytes: Uint8Array, start = 0, end: number = bytes.length): RevisionChanges {
+  return readRevisionChanges(new Reader(bytes, start, end), newRevisionChanges());
+}
+
+export function readRevisionChanges(r: Reader, m: RevisionChanges): RevisionChanges {
+  return readMessage(r, RevisionChanges_DESCRIPTOR, m);
+}
+
+export function sizeRevisionChanges(m: RevisionChangesInit): number {
+  return sizeMessage(RevisionChanges_DESCRIPTOR, m);
+}
+
+export function writeRevisionChanges(m: RevisionChangesInit, target: Uint8Array, at: number): number {
+  return writeMessage(RevisionChanges_DESCRIPTOR, m, target, at);
+}
+
+export function encodeRevisionChanges(m: RevisionChangesInit): Uint8Array {
+  return encodeMessage(RevisionChanges_DESCRIPTOR, m);
+}
+
+export interface ChangesResponse {
+  header: ResponseHeader | undefined;
+  changes: RevisionChanges[];
+  more: boolean;
+  compactRevision: number;
+}
+
+export interface ChangesResponseInit {
+  readonly header?: ResponseHeaderInit | Uint8Array | undefined;
+  readonly changes?: readonly (RevisionChangesInit | Uint8Array)[] | undefined;
+  readonly more?: boolean | undefined;
+  readonly compactRevision?: number | undefined;
+}
+
+export function newChangesResponse(): ChangesResponse {
+  return newMessage(ChangesResponse_DESCRIPTOR);
+}
+
+export function decodeChangesResponse(bytes: Uint8Array, start = 0, end: number = bytes.length): ChangesResponse {
+  return readChangesResponse(new Reader(bytes, start, end), newChangesResponse());
+}
+
+export function readChangesResponse(r: Reader, m: ChangesResponse): ChangesResponse {
+  return readMessage(r, ChangesResponse_DESCRIPTOR, m);
+}
+
+export function sizeChangesResponse(m: ChangesResponseInit): number {
+  return sizeMessage(ChangesResponse_DESCRIPTOR, m);
+}
+
+export function writeChangesResponse(m: ChangesResponseInit, target: Uint8Array, at: number): number {
+  return writeMessage(ChangesResponse_DESCRIPTOR, m, target, at);
+}
+
+export function encodeChangesResponse(m: ChangesResponseInit): Uint8Array {
+  return encodeMessage(ChangesResponse_DESCRIPTOR, m);
+}
+
+export interface BackupListRequest {
+  memberId: bigint;
+}
+
+export interface BackupListRequestInit {
+  readonly memberId?: bigint | undefined;
+}
+
+export function newBackupListRequest(): BackupListRequest {
+  return newMessage(BackupListRequest_DESCRIPTOR);
+}
+
+export function decodeBackupListRequest(bytes: Uint8Array, start = 0, end: number = bytes.length): BackupListRequest {
+  return readBackupListRequest(new Reader(bytes, start, end), newBackupListRequest());
+}
+
+export function readBackupListRequest(r: Reader, m: BackupListRequest): BackupListRequest {
+  return readMessage(r, BackupListRequest_DESCRIPTOR, m);
+}
+
+export function sizeBackupListRequest(m: BackupListRequestInit): number {
+  return sizeMessage(BackupListRequest_DESCRIPTOR, m);
+}
+
+export function writeBackupListRequest(m: BackupListRequestInit, target: Uint8Array, at: number): number {
+  return writeMessage(BackupListRequest_DESCRIPTOR, m, target, at);
+}
+
+export function encodeBackupListRequest(m: BackupListRequestInit): Uint8Array {
+  return encodeMessage(BackupListRequest_DESCRIPTOR, m);
+}
+
+export interface ListedBackup {
+  name: string;
+  unixMs: number;
+  revision: number;
+}
+
+export interface ListedBackupInit {
+  readonly name?: string | undefined;
+  readonly unixMs?: number | undefined;
+  readonly revision?: number | undefined;
+}
+
+export function newListedBackup(): ListedBackup {
+  return newMessage(ListedBackup_DESCRIPTOR);
+}
+
+export function decodeListedBackup(bytes: Uint8Array, start = 0, end: number = bytes.length): ListedBackup {
+  return readListedBackup(new Reader(bytes, start, end), newListedBackup());
+}
+
+export function readListedBackup(r: Reader, m: ListedBackup): ListedBackup {
+  return readMessage(r, ListedBackup_DESCRIPTOR, m);
+}
+
+export function sizeListedBackup(m: ListedBackupInit): number {
+  return sizeMessage(ListedBackup_DESCRIPTOR, m);
+}
+
+export function writeListedBackup(m: ListedBackupInit, target: Uint8Array, at: number): number {
+  return writeMessage(ListedBackup_DESCRIPTOR, m, target, at);
+}
+
+export function encodeListedBackup(m: ListedBackupInit): Uint8Array {
+  return encodeMessage(ListedBackup_DESCRIPTOR, m);
+}
+
+export interface RestorablePeriod {
+  timeline: string;
+  fromUnixMs: number;
+  toUnixMs: number;
+}
+
+export interface RestorablePeriodInit {
+  readonly timeline?: string | undefined;
+  readonly fromUnixMs?: number | undefined;
+  readonly toUnixMs?: number | undefined;
+}
+
+export function newRestorablePeriod(): RestorablePeriod {
+  return newMessage(RestorablePeriod_DESCRIPTOR);
+}
+
+export function decodeRestorablePeriod(bytes: Uint8Array, start = 0, end: number = bytes.length): RestorablePeriod {
+  return readRestorablePeriod(new Reader(bytes, start, end), newRestorablePeriod());
+}
+
+export function readRestorablePeriod(r: Reader, m: RestorablePeriod): RestorablePeriod {
+  return readMessage(r, RestorablePeriod_DESCRIPTOR, m);
+}
+
+export function sizeRestorablePeriod(m: RestorablePeriodInit): number {
+  return sizeMessage(RestorablePeriod_DESCRIPTOR, m);
+}
+
+export function writeRestorablePeriod(m: RestorablePeriodInit, target: Uint8Array, at: number): number {
+  return writeMessage(RestorablePeriod_DESCRIPTOR, m, target, at);
+}
+
+export function encodeRestorablePeriod(m: RestorablePeriodInit): Uint8Array {
+  return encodeMessage(RestorablePeriod_DESCRIPTOR, m);
+}
+
+export interface BackupListResponse {
+  header: ResponseHeader | undefined;
+  location: string;
+  backups: ListedBackup[];
+  periods: RestorablePeriod[];
+}
+
+export interface BackupListResponseInit {
+  readonly header?: ResponseHeaderInit | Uint8Array | undefined;
+  readonly location?: string | undefined;
+  readonly backups?: readonly (ListedBackupInit | Uint8Array)[] | undefined;
+  readonly periods?: readonly (RestorablePeriodInit | Uint8Array)[] | undefined;
+}
+
+export function newBackupListResponse(): BackupListResponse {
+  return newMessage(BackupListResponse_DESCRIPTOR);
+}
+
+export function decodeBackupListResponse(bytes: Uint8Array, start = 0, end: number = bytes.length): BackupListResponse {
+  return readBackupListResponse(new Reader(bytes, start, end), newBackupListResponse());
+}
+
+export function readBackupListResponse(r: Reader, m: BackupListResponse): BackupListResponse {
+  return readMessage(r, BackupListResponse_DESCRIPTOR, m);
+}
+
+export function sizeBackupListResponse(m: BackupListResponseInit): number {
+  return sizeMessage(BackupListResponse_DESCRIPTOR, m);
+}
+
+export function writeBackupListResponse(m: BackupListResponseInit, target: Uint8Array, at: number): number {
+  return writeMessage(BackupListResponse_DESCRIPTOR, m, target, at);
+}
+
+export function encodeBackupListResponse(m: BackupListResponseInit): Uint8Array {
+  return encodeMessage(BackupListResponse_DESCRIPTOR, m);
 }
 
 export interface ClientSelector {

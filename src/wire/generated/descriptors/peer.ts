@@ -8,6 +8,8 @@ export {
   DiagnosticsResponse_DESCRIPTOR,
   HoldLeadershipRequest_DESCRIPTOR,
   HoldLeadershipResponse_DESCRIPTOR,
+  LeaseObservation_DESCRIPTOR,
+  LeaseReport_DESCRIPTOR,
   PressureRequest_DESCRIPTOR,
   PressureResponse_DESCRIPTOR,
   ProbeRequest_DESCRIPTOR,

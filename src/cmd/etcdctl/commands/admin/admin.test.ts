@@ -13,7 +13,6 @@ import {
   encodeActivityResponse,
   encodeMaintenanceLogResponse,
   encodeUsageResponse,
-  encodeWritersResponse,
   newPrefixUsage,
 } from "../../../../wire/generated/messages/quorate.ts";
 import { Code, RpcError } from "../../../../wire/status.ts";
@@ -57,25 +56,8 @@ const usage = byMethod({
       dbSizeInUse: 4096,
       dbSizeQuota: 2147483648,
     }),
-  Writers: () =>
-    encodeWritersResponse({
-      header,
-      uptimeMs: 10_000,
-      writers: [
-        { user: "alice", address: "10.0.0.1", agent: "etcdctl", puts: 30, deletes: 5, bytes: 3500 },
-        {
-          certificateName: "api",
-          address: "10.0.0.2",
-          txns: 10,
-          bytes: 100,
-          maxUncountedWrites: 2,
-        },
-      ],
-      writes: 50,
-      bytes: 4000,
-      leaseCount: 4,
-      emptyLeaseCount: 3,
-    }),
+  Leases: () => new Uint8Array(0),
+  Changes: () => new Uint8Array(0),
   Activity: () => new Uint8Array(0),
   Quotas: () => new Uint8Array(0),
   ThrottleList: () => new Uint8Array(0),
@@ -160,55 +142,57 @@ test("du leaves out prefixes that contain only one other prefix", () => {
   assert.equal(folded(3).length, 6);
 });
 
-test("top adds up the clients' totals over all endpoints", async () => {
-  const { out } = await run(["top", "--endpoints=a:1,b:2"], usage);
-  assert.equal(
-    out.slice(out.indexOf("WRITES/S"), out.indexOf("\npolled-lock")),
-    `WRITES/S  BYTES/S  WRITES  BYTES   REJECTED  USER   CN   ADDRESS   AGENT
-0.0       0 B      70      7.0 kB  0         alice  -    10.0.0.1  etcdctl
-0.0       0 B      ≥20     200 B   0         -      api  10.0.0.2  -
-
-100 writes (8.0 kB) in 10s. 4 leases, 3 without keys.
-`,
-  );
-});
-
-test("top ranks readers by the bytes that they are reading now, and shows what they list", async () => {
-  const [lister, poller, idle] = ["lister\x1b", "poller", "idle"].map((agent) => ({ agent }));
-  const member = (): FakeSetup => {
+test("top adds up what clients are doing now on all members, and omits those that left", async () => {
+  const [lister, writer, gone] = ["lister\x1b", "writer", "gone"].map((agent) => ({ agent }));
+  const member = (memberId: bigint): FakeSetup => {
     let second = 0;
     return byMethod({
       Usage: () => encodeUsageResponse({ uptimeMs: 1000 * second }),
-      Writers: () => new Uint8Array(0),
-      Activity: () => {
-        second++;
-        return encodeActivityResponse({
-          readers: [
-            { client: idle, reads: 1e6, keys: 1e6, bytes: 1e12 },
-            { client: poller, reads: 400 * second, keys: 400 * second, bytes: 4e4 * second },
-            { client: lister, reads: 3 * second, keys: 3000 * second, bytes: 3e6 * second },
-            { reads: second },
+      Activity: () =>
+        encodeActivityResponse({
+          header: { memberId },
+          uptimeMs: 1000 * ++second,
+          writers: [
+            { client: gone, writes: 1e6, bytes: 1e12 },
+            { client: writer, writes: 400 * second, bytes: 4e4 * second, rejected: second },
           ],
+          readers: [{ client: lister, reads: 3 * second, bytes: 3e6 * second }, { reads: second }],
+          watchers: [{ client: lister, watchers: 4, queuedBytes: 500, queuedMs: 5000 }],
+          connections: [{ client: lister, connections: 1 }],
           costlyRequests: [
             { client: lister, key: bytes("/big/"), lastUnixMs: 1000 * second },
-            { client: poller, key: bytes("/earlier/"), lastUnixMs: 1 },
+            { client: writer, key: bytes("/earlier/"), lastUnixMs: 1 },
           ],
-        });
-      },
+        }),
     });
   };
-  const [a, b] = [member(), member()];
+  const [a, b] = [member(1n), member(2n)];
   const { out } = await run(["top", "--endpoints=a:1,b:2"], {
     byEndpoint: (endpoint) => (endpoint === "a:1" ? a : b),
   });
   assert.equal(
-    out.slice(out.indexOf("READS/S"), out.indexOf("\n0 writes")),
-    `READS/S  KEYS/S  BYTES/S  USER  CN  ADDRESS  AGENT    EXPENSIVE RANGE
-6.0      6,000   6.0 MB   -     -   -        lister?  /big/
-800      800     80 kB    -     -   -        poller   -
-2.0      0.0     0 B      -     -   (other)  -        -
+    out.slice(out.indexOf("WRITES/S")),
+    `WRITES/S  WRITTEN/S  REJECTED/S  READS/S  READ/S  CONNS  WATCHES  WATCH LAG   USER  CN  ADDRESS  AGENT    EXPENSIVE RANGE
+800       80 kB      2.0         0.0      0 B     0      0        -           -     -   -        writer   -
+0.0       0 B        0.0         6.0      6.0 MB  2      8        5s, 1.0 kB  -     -   -        lister?  /big/
+0.0       0 B        0.0         2.0      0 B     0      0        -           -     -   (other)  -        -
 `,
   );
+});
+
+test("top shows a client that only watches, even among many busy writers", async () => {
+  let second = 0;
+  const Activity = () =>
+    encodeActivityResponse({
+      uptimeMs: 1000 * ++second,
+      writers: Array.from({ length: 50 }, (_, i) => ({
+        client: { agent: `${i}` },
+        writes: second,
+      })),
+      watchers: [{ client: { agent: "leaker" }, watchers: 9000 }],
+    });
+  const { out } = await run(["top"], byMethod({ Usage: () => new Uint8Array(0), Activity }));
+  assert.match(out, / 9000 .* leaker .*\nTo list 31 more clients/);
 });
 
 test("auto-maintenance prints its report", async () => {
@@ -222,7 +206,15 @@ This member runs with --auto-maintenance=on.
   );
 });
 
-const READ_COMMANDS = ["du", "top", "auto-maintenance", "quota list", "throttle list"];
+const READ_COMMANDS = [
+  "du",
+  "top",
+  "auto-maintenance",
+  "quota list",
+  "throttle list",
+  "lease inspect",
+  "history --prefix a",
+];
 
 /** Runs a command on two endpoints. `first` fakes the first, and the second always works. */
 function runWithFirstEndpoint(first: FakeSetup, command: string): Promise<RunResult> {
@@ -282,7 +274,6 @@ test("top computes rates only between samples of the same member", async () => {
         const now = { ...header, revision: revision + 10 * samples };
         return encodeUsageResponse({ header: now, uptimeMs: 1000 * samples });
       },
-      Writers: () => new Uint8Array(0),
       Activity: () => new Uint8Array(0),
     });
   const { out } = await run(["top", "-w", "json", "--endpoints=a:1,b:2"], {

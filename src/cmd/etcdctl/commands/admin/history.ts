@@ -1,7 +1,6 @@
 // `etcdctl history`: lists what happened to a key (client/history.ts). Only the times come from the
 // admin API, so the rest also works with etcd.
 
-import { formatDurationMs } from "../../../../base/duration-text.ts";
 import { humanSize } from "../../../../base/human-size.ts";
 import { latin1 } from "../../../../base/latin1.ts";
 import { printable } from "../../../../base/printable.ts";
@@ -33,6 +32,8 @@ import {
 import type { CtlSession } from "../../session/ctl-session.ts";
 import { codeOf, endpointClients, queryAny } from "./endpoints.ts";
 import { keyText } from "./maintenance.ts";
+import { showPrefixHistory } from "./prefix-history.ts";
+import { timeWindowText } from "./time-text.ts";
 
 const DEFAULT_LIMIT = 100n;
 /** The table shows this many bytes of a value. */
@@ -56,15 +57,28 @@ export const historyCommand: CommandBody<CtlSession> = {
   long: `Lists the versions and deletions of a key, newest first, back to the last compaction. The table
 shortens values. To see them in full, use "-w json", or "get --rev".
 
+With --prefix, it lists up to 1,000 revisions that changed any key under the prefix, with their numbers
+of puts and deletes, and prints the command that reverts them. This needs a Quorate server.
+
 Revisions have no timestamps. TIME comes from samples that a Quorate member has taken since it
 started: one every 10 seconds for the last hour, and one every 5 minutes for the last day. With
 etcd, it is unknown. To find out who made a change, search the audit log for its revision.
 
-The search for deletions reads the member's whole history, so a large database may need a longer
---command-timeout.`,
+The search for one key's deletions reads the member's whole history, so a large database may need a
+longer --command-timeout.`,
   prepare(flags) {
     const limit = flags.integer("limit", DEFAULT_LIMIT, "maximum number of changes; 0 lists all");
     const rev = flags.integer("rev", 0n, "list the changes up to this revision");
+    const prefix = flags.boolean(
+      "prefix",
+      false,
+      "list the revisions that changed keys under a prefix",
+    );
+    const deletes = flags.boolean(
+      "deletes",
+      false,
+      "with --prefix, list only revisions that deleted keys",
+    );
     return async (session, args) => {
       if (args.length !== 1) throw badArguments("history command needs one argument as key");
       if (limit.value < 0n || rev.value < 0n) {
@@ -72,6 +86,9 @@ The search for deletions reads the member's whole history, so a large database m
       }
       const key = bytesOf(args[0]!);
       const range = { upTo: Number(rev.value), limit: Number(limit.value) };
+      if (prefix.value)
+        return showPrefixHistory(session, args[0]!, { ...range, deletesOnly: deletes.value });
+      if (deletes.value) throw badArguments("--deletes requires --prefix");
       const history = await readHistory(session, key, range);
       session.show(historyView(key, history, await findTimes(session, history)));
     };
@@ -183,6 +200,9 @@ function historyView(key: Uint8Array, history: History, times: Times): View {
         ? `The key does not exist at revision ${revision}.\n`
         : `${table(headers, rows)}\n`,
       `${ending}\n`,
+      events.length === 0 && latin1(key).endsWith("/")
+        ? "For the keys under it, use --prefix.\n"
+        : "",
     ]),
     json: () => [
       `{"key":"${base64(key)}","revision":${revision},"events":[`,
@@ -204,11 +224,7 @@ function versionCells({ version, lease, value }: KeyValue): string[] {
 }
 
 function timeText(samples: RevisionAtResponse | undefined): string {
-  if (samples === undefined) return "-";
-  const { sampleUnixMs: fromMs, nextSampleUnixMs: toMs } = samples;
-  const secondText = (unixMs: number): string => `${isoTime(unixMs).slice(0, 19)}Z`;
-  if (fromMs === 0) return `before ${secondText(1000 * Math.ceil(toMs / 1000))}`;
-  const middleMs = 1000 * Math.round((fromMs + toMs) / 2000);
-  const errorSeconds = Math.ceil(Math.max(middleMs - fromMs, toMs - middleMs) / 1000);
-  return `${secondText(middleMs)} ±${formatDurationMs(1000 * errorSeconds)}`;
+  return timeWindowText(
+    samples && { afterUnixMs: samples.sampleUnixMs, beforeUnixMs: samples.nextSampleUnixMs },
+  );
 }

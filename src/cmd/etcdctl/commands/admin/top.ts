@@ -1,56 +1,61 @@
-// `etcdctl top`: the busiest prefixes, writers and readers. The server only has counters, so
-// rates are the differences between two samples from the same member. Each member counts only the
-// requests that it receives, so the clients' counts of all endpoints are added up.
+// `etcdctl top`: the busiest prefixes and clients. The server only has counters, so rates are the
+// differences between two samples from the same member. Each member counts only the requests that
+// it receives, so the clients' counts of all members are added up.
 
-import { shortDurationText } from "../../../../base/duration-text.ts";
 import { countOf } from "../../../../base/english.ts";
 import { humanSize } from "../../../../base/human-size.ts";
 import { latin1 } from "../../../../base/latin1.ts";
-import { maxOf } from "../../../../base/lists.ts";
 import { printable } from "../../../../base/printable.ts";
 import { bytesOf } from "../../../../cli/byte-text.ts";
 import type { CommandBody } from "../../../../cli/command.ts";
+import {
+  type ClientRates,
+  clientKey,
+  clientRates,
+  isActive,
+  mostActive,
+  watchLagText,
+} from "../../../../client/client-rates.ts";
 import type {
   ActivityResponse,
   ClientSelector,
   Finding,
   PrefixUsage,
   UsageResponse,
-  Writer,
-  WritersResponse,
 } from "../../../../wire/generated/messages/quorate.ts";
 import { ESCAPE } from "../../../common/console.ts";
 import { badArguments } from "../../../common/exit.ts";
 import { tableView, type View } from "../../../common/printers.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
 import { dbSizeText, findingText } from "./du.ts";
-import { type EndpointClient, endpointClients, queryAll, queryAny } from "./endpoints.ts";
+import {
+  type EndpointClient,
+  endpointClients,
+  failureText,
+  queryAll,
+  queryAny,
+} from "./endpoints.ts";
 import { keyText, rateText } from "./maintenance.ts";
 
 const MAX_ROWS = 12;
-/**
- * Number of clients to request from each member. It exceeds MAX_ROWS because the server ranks
- * clients by total writes, and the client with the highest current rate may have a low total.
- */
-const SAMPLED_WRITERS = 100;
+const MAX_CLIENT_ROWS = 20;
 const PREFIX_HEADERS = ["revisions/s", "written/s", "live", "history", "keys", "prefix"];
-/** These columns have the names that `etcdctl throttle` uses to select clients. */
-const CLIENT_HEADERS = ["user", "cn", "address", "agent"];
-const WRITER_HEADERS = ["writes/s", "bytes/s", "writes", "bytes", "rejected", ...CLIENT_HEADERS];
-const READER_HEADERS = ["reads/s", "keys/s", "bytes/s", ...CLIENT_HEADERS, "expensive range"];
+const CLIENT_HEADERS = [
+  ...["writes/s", "written/s", "rejected/s", "reads/s", "read/s", "conns", "watches", "watch lag"],
+  // These columns have the names that `etcdctl throttle` uses to select clients.
+  ...["user", "cn", "address", "agent"],
+  "expensive range",
+];
 const CLEAR_SCREEN = `${ESCAPE}[H${ESCAPE}[2J`;
-
-/** One member's counters of its clients. */
-interface ClientCounters {
-  readonly writers: WritersResponse;
-  readonly activity: ActivityResponse;
-}
 
 interface Sample {
   /** The member that reported `usage`. */
   readonly source: EndpointClient;
   readonly usage: UsageResponse;
-  readonly members: ReadonlyMap<EndpointClient, ClientCounters>;
+  /** By member ID. */
+  readonly members: ReadonlyMap<bigint, ActivityResponse>;
+  /** Why the other members are missing. */
+  readonly errors: readonly string[];
 }
 
 async function sample(
@@ -61,23 +66,25 @@ async function sample(
   const { client: source, response: usage } = await queryAny(session, endpoints, (admin) =>
     admin.usage({ prefix: bytesOf(prefix), depth: 0 }, session.callOptions),
   );
-  const members = await queryAll(session, endpoints, async (admin) => ({
-    writers: await admin.writers({ limit: SAMPLED_WRITERS }, session.callOptions),
-    activity: await admin.activity({}, session.callOptions),
-  }));
-  return { source, usage, members };
-}
-
-/** A member's counters in two consecutive samples. */
-type CounterPair = Readonly<Record<"before" | "after", ClientCounters>>;
-
-/** Skips members that are missing from a sample or restarted in between, as they have no delta. */
-function pairCounters(first: Sample, second: Sample): CounterPair[] {
-  return [...second.members].flatMap(([endpoint, after]) => {
-    const before = first.members.get(endpoint);
-    if (before === undefined || after.writers.uptimeMs < before.writers.uptimeMs) return [];
-    return [{ before, after }];
-  });
+  const direct = await queryAll(session, endpoints, (admin) =>
+    admin.activity({}, session.callOptions),
+  );
+  const members = new Map([...direct.values()].map((one) => [one.header?.memberId ?? 0n, one]));
+  const errors: string[] = [];
+  // Members that are not among the endpoints are queried through one that is.
+  const [relay, { memberIds }] = [...direct][0]!;
+  const fetch = async (memberId: bigint): Promise<void> => {
+    try {
+      members.set(
+        memberId,
+        await relay.call((admin) => admin.activity({ memberId }, session.callOptions)),
+      );
+    } catch (error) {
+      errors.push(failureText(error).replace(/^.*etcdserver: /, ""));
+    }
+  };
+  await Promise.all(memberIds.filter((id) => !members.has(id)).map(fetch));
+  return { source, usage, members, errors };
 }
 
 const PREFIX_COUNTS = [
@@ -130,121 +137,43 @@ const OTHER_CLIENTS: ClientSelector = {
   agent: "",
 };
 
-function clientNames({ user, certificateName, address, agent }: ClientSelector): string[] {
-  return [user, certificateName, address, agent];
-}
-
-function clientId(client: ClientSelector = OTHER_CLIENTS): string {
-  return JSON.stringify(clientNames(client));
-}
-
-/** Clients choose these names, so they must not reach the terminal with control characters. */
-function clientCells(client: ClientSelector): string[] {
-  return clientNames(client).map((name) => printable(name) || "-");
-}
-
-function clientJson({ user, certificateName, address, agent }: ClientSelector): object {
-  return { user, certificate_name: certificateName, address, agent };
-}
-
-function totalWrites({ puts, txns, deletes, leases }: Writer): number {
-  return puts + txns + deletes + leases;
-}
-
-const WRITER_COUNTS = [
-  "puts",
-  "txns",
-  "deletes",
-  "leases",
-  "bytes",
-  "rejected",
-  "maxUncountedWrites",
-] as const;
-
-/** Adds up each client's counts over several members. */
-function sumWriters(responses: readonly WritersResponse[]): Map<string, Writer> {
-  const totals = new Map<string, Writer>();
-  for (const writer of responses.flatMap(({ writers }) => writers)) {
-    const id = clientId(writer);
-    const total = totals.get(id);
-    if (total === undefined) totals.set(id, { ...writer });
-    else for (const name of WRITER_COUNTS) total[name] += writer[name];
-  }
-  return totals;
-}
-
-function writerRates(pairs: readonly CounterPair[], seconds: number) {
-  const earlier = sumWriters(pairs.map(({ before }) => before.writers));
-  return [...sumWriters(pairs.map(({ after }) => after.writers))]
-    .map(([id, writer]) => {
-      const last = earlier.get(id);
-      return {
-        writer,
-        writes: (totalWrites(writer) - (last === undefined ? 0 : totalWrites(last))) / seconds,
-        bytes: Math.round((writer.bytes - (last?.bytes ?? 0)) / seconds),
-      };
-    })
-    .sort((a, b) => b.writes - a.writes || totalWrites(b.writer) - totalWrites(a.writer))
-    .slice(0, MAX_ROWS);
-}
-
-/** What one client has read between two samples, per second, on all members. */
-interface ReaderRate {
-  readonly client: ClientSelector;
-  reads: number;
-  keys: number;
-  bytes: number;
-  /** The first key of its most recent slow or large read in that time, or "". */
-  expensiveRange: string;
-}
-
-/** Ranks by bytes, because a few large lists cost more than many reads of single keys. */
-function readerRates(pairs: readonly CounterPair[], seconds: number): ReaderRate[] {
-  const rates = new Map<string, ReaderRate>();
-  for (const { before, after } of pairs) {
-    const earlier = new Map(before.activity.readers.map((row) => [clientId(row.client), row]));
-    for (const { client = OTHER_CLIENTS, ...counts } of after.activity.readers) {
-      const id = clientId(client);
-      const last = earlier.get(id);
-      const rate = rates.get(id) ?? { client, reads: 0, keys: 0, bytes: 0, expensiveRange: "" };
-      rates.set(id, rate);
-      for (const name of ["reads", "keys", "bytes"] as const) {
-        // A counter decreases if the member has evicted the client's row in between.
-        rate[name] += Math.max(0, counts[name] - (last?.[name] ?? 0)) / seconds;
-      }
-    }
-    // The list is ordered newest first. Its entries for writes have no key.
-    const previousUnixMs = before.activity.costlyRequests[0]?.lastUnixMs ?? 0;
-    for (const { client, key, lastUnixMs } of after.activity.costlyRequests) {
-      const rate = rates.get(clientId(client));
-      if (rate !== undefined && lastUnixMs > previousUnixMs) rate.expensiveRange ||= keyText(key);
+/** Returns the first key of each client's latest slow or large read between the samples. */
+function expensiveRanges(before: Sample, after: Sample): Map<string, string> {
+  const ranges = new Map<string, string>();
+  for (const [id, { costlyRequests }] of after.members) {
+    const earlier = before.members.get(id)?.costlyRequests ?? costlyRequests;
+    // The lists are ordered newest first. Their entries for writes have no key.
+    for (const { client, key, lastUnixMs } of costlyRequests.toReversed()) {
+      const isNew = lastUnixMs > (earlier[0]?.lastUnixMs ?? 0);
+      if (isNew && key.length > 0) ranges.set(clientKey(client), keyText(key));
     }
   }
-  return [...rates.values()]
-    .filter(({ reads, bytes }) => reads > 0 || bytes > 0)
-    .sort((a, b) => b.bytes - a.bytes || b.reads - a.reads)
-    .slice(0, MAX_ROWS);
+  return ranges;
 }
 
-/** Returns the totals of all clients, including the ones that are not listed. */
-function totalsOf({ members }: Sample) {
-  const responses = [...members.values()].map(({ writers }) => writers);
-  // Leases are replicated, so one member's counts cover the whole cluster.
-  const { leaseCount, emptyLeaseCount } = responses[0]!;
-  return {
-    uptime_ms: maxOf(responses.map(({ uptimeMs }) => uptimeMs)),
-    writes: responses.reduce((sum, { writes }) => sum + writes, 0),
-    bytes: responses.reduce((sum, { bytes }) => sum + bytes, 0),
-    lease_count: leaseCount,
-    empty_lease_count: emptyLeaseCount,
-  };
+type ClientRow = ClientRates<ClientSelector> & { readonly expensiveRange: string };
+
+function clientCells(row: ClientRow): string[] {
+  const { user, certificateName, address, agent } = row.client ?? OTHER_CLIENTS;
+  return [
+    rateText(row.writesPerSecond),
+    humanSize(Math.round(row.writtenBytesPerSecond)),
+    rateText(row.rejectedPerSecond),
+    rateText(row.readsPerSecond),
+    humanSize(Math.round(row.readBytesPerSecond)),
+    String(row.connections),
+    String(row.watchers),
+    watchLagText(row),
+    // Clients choose these names, so they must not reach the terminal with control characters.
+    ...[user, certificateName, address, agent].map(printable),
+    row.expensiveRange,
+  ].map((cell) => cell || "-");
 }
 
-function totalsText(totals: ReturnType<typeof totalsOf>): string {
-  return (
-    `${countOf(totals.writes, "write")} (${humanSize(totals.bytes)}) in ${shortDurationText(totals.uptime_ms)}. ` +
-    `${countOf(totals.lease_count, "lease")}, ${totals.empty_lease_count} without keys.`
-  );
+function clientJson({ client = OTHER_CLIENTS, ...counts }: ClientRow): object {
+  const snakeCase = (name: string): string => name.replace(/[A-Z]/g, "_$&").toLowerCase();
+  const fields = Object.entries({ ...client, ...counts });
+  return Object.fromEntries(fields.map(([name, value]) => [snakeCase(name), value]));
 }
 
 function findingJson({ subject, ...finding }: Finding): object {
@@ -257,31 +186,20 @@ function frameView(before: Sample, after: Sample): View {
   const revisions =
     ((usage.header?.revision ?? 0) - (before.usage.header?.revision ?? 0)) / seconds;
   const prefixes = prefixRates(before.usage, usage, seconds);
-  const pairs = pairCounters(before, after);
-  const writers = writerRates(pairs, seconds);
-  const readers = readerRates(pairs, seconds);
-  const totals = totalsOf(after);
+  const ranges = expensiveRanges(before, after);
+  const clients = clientRates(
+    [...after.members].map(([id, counters]) => ({
+      before: before.members.get(id),
+      after: counters,
+    })),
+  ).map((row) => ({ ...row, expensiveRange: ranges.get(clientKey(row.client)) ?? "" }));
+  const shown = mostActive(clients, MAX_CLIENT_ROWS);
+  const hiddenCount = clients.filter(isActive).length - shown.length;
   const prefixRows = prefixes.map(({ row, revisions, bytes }) => [
     rateText(revisions),
     ...[bytes, row.liveBytes, row.historyBytes].map(humanSize),
     String(row.keys),
     row.prefix.length === 0 ? "(no prefix)" : keyText(row.prefix),
-  ]);
-  const writerRows = writers.map(({ writer, writes, bytes }) => [
-    rateText(writes),
-    humanSize(bytes),
-    // A member tracks a limited number of clients, so it may have missed some of this one's writes.
-    `${writer.maxUncountedWrites > 0 ? "≥" : ""}${totalWrites(writer)}`,
-    humanSize(writer.bytes),
-    String(writer.rejected),
-    ...clientCells(writer),
-  ]);
-  const readerRows = readers.map(({ client, reads, keys, bytes, expensiveRange }) => [
-    rateText(reads),
-    rateText(keys),
-    humanSize(Math.round(bytes)),
-    ...clientCells(client),
-    expensiveRange || "-",
   ]);
   const json = {
     revisions_per_second: revisions,
@@ -296,22 +214,8 @@ function frameView(before: Sample, after: Sample): View {
       history_bytes: row.historyBytes,
       keys: row.keys,
     })),
-    writers: writers.map(({ writer, writes, bytes }) => ({
-      ...clientJson(writer),
-      writes_per_second: writes,
-      bytes_per_second: bytes,
-      writes: totalWrites(writer),
-      bytes: writer.bytes,
-      rejected: writer.rejected,
-    })),
-    readers: readers.map(({ client, reads, keys, bytes, expensiveRange }) => ({
-      ...clientJson(client),
-      reads_per_second: reads,
-      keys_per_second: keys,
-      bytes_per_second: Math.round(bytes),
-      expensive_range: expensiveRange,
-    })),
-    totals,
+    clients: clients.map(clientJson),
+    errors: after.errors,
     findings: usage.findings.map(findingJson),
   };
   return {
@@ -320,30 +224,31 @@ function frameView(before: Sample, after: Sample): View {
       `${rateText(revisions)} revisions/s. ${dbSizeText(usage)}.\n\n`,
       table(PREFIX_HEADERS, prefixRows),
       "\n",
-      table(WRITER_HEADERS, writerRows),
-      ...(readerRows.length === 0 ? [] : ["\n", table(READER_HEADERS, readerRows)]),
-      `\n${totalsText(totals)}\n`,
+      table(CLIENT_HEADERS, shown.map(clientCells)),
+      hiddenCount > 0 ? `To list ${countOf(hiddenCount, "more client")}, use -w json.\n` : "",
+      ...after.errors.map((error) => `Some clients are missing: ${printable(error)}\n`),
       ...usage.findings.map(findingText),
     ]),
   };
 }
 
 export const topCommand: CommandBody<CtlSession> = {
-  long: `Shows the prefixes and clients with the highest write rates and the clients that read the most bytes,
-and refreshes until it is interrupted. If the output is not a terminal, it prints once. With -w json,
-each refresh is one line.
+  long: `Shows the prefixes with the highest write rates, and what the clients of all members are doing now.
+It refreshes until it is interrupted. If the output is not a terminal, it prints once.
 
 A client is identified by its user, the common name of its certificate, its address and its user agent.
-WRITES and BYTES are totals since the members started. REJECTED counts writes rejected by a quota, a
-request limit or a throttle. Each member counts the requests that it receives, so the command adds up
-the counts of all endpoints.
+The table has the connected or active clients that rank highest in any column. With -w json, each
+refresh is one line, which also has totals and clients that have left.
 
-Readers are listed only while they read. EXPENSIVE RANGE is the first key of a client's most recent
-slow or large range request.
+  REJECTED/S       writes rejected by a quota, a request limit or a throttle
+  WATCH LAG        the age and size of the events that are waiting for the client to read them, and
+                   the revisions that have not been queued yet. Events that the client's library has
+                   buffered count as read, and etcd's Go client buffers without limit.
+  EXPENSIVE RANGE  the first key of the client's most recent slow or large range request
 
 To slow down a client, see "etcdctl throttle --help".`,
   prepare(flags) {
-    const interval = flags.durationNs("interval", 2e9, "time between refreshes");
+    const interval = flags.durationNs("interval", 1e9, "time between refreshes");
     const count = flags.unsigned(
       "count",
       0n,
