@@ -7,7 +7,6 @@
 // in the source are copied together, so a leaf of new records takes a single memcpy.
 
 import { assert } from "../../base/assert.ts";
-import { copyRange } from "../../wire/protobuf/writer.ts";
 import {
   compareBytes,
   ELEMENT_BYTES,
@@ -214,7 +213,7 @@ export function writeNode(
       writeUint64(view, element + 8, inode.page);
     }
     if (inode.bytes !== source || inode.at !== sourceEnd) {
-      copyRange(bytes, dataStart, source, sourceStart, sourceEnd);
+      copy(source, sourceStart, sourceEnd, bytes, dataStart);
       source = inode.bytes;
       sourceStart = sourceEnd = inode.at;
       dataStart = data;
@@ -224,7 +223,7 @@ export function writeNode(
     data += size;
     element += ELEMENT_BYTES;
   }
-  copyRange(bytes, dataStart, source, sourceStart, sourceEnd);
+  copy(source, sourceStart, sourceEnd, bytes, dataStart);
   assert(
     data <= at + target.length,
     "page overflows its slot (size, slot size)",
@@ -232,4 +231,16 @@ export function writeNode(
     target.length,
   );
   bytes.fill(0, data, at + target.length);
+}
+
+/** Below this length a loop is faster than creating the view that `set` needs. */
+const MAX_LOOP_BYTES = 48;
+
+function copy(from: Uint8Array, start: number, end: number, to: Uint8Array, at: number): void {
+  const length = end - start;
+  if (length > MAX_LOOP_BYTES) {
+    to.set(from.subarray(start, end), at);
+  } else {
+    for (let i = 0; i < length; i++) to[at + i] = from[start + i]!;
+  }
 }
