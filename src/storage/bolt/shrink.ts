@@ -35,8 +35,6 @@ interface Sweep extends Relocation {
   bucketIndex: number;
   /** The key to resume at in this bucket, or null to start from the beginning. */
   key: Uint8Array | null;
-  /** The page ID just past the last used page when the sweep started. */
-  readonly pageCount: number;
 }
 
 export class Shrinker {
@@ -49,6 +47,11 @@ export class Shrinker {
    * stop when evacuating makes no progress.
    */
   #previousStuckPages = Infinity;
+  /**
+   * The lowest end of the used pages at the start of any sweep. Progress is measured against it,
+   * because an evacuation can move nodes to the end, and the next sweep can move them back.
+   */
+  #smallestPageCount = Infinity;
   #isDone = false;
 
   constructor(db: Db) {
@@ -110,7 +113,7 @@ export class Shrinker {
     let region: Span | null = null;
     // Evaluate the last sweep, unless it was an evacuation (only those have a finite `to`).
     if (lastSweep !== undefined && lastSweep.to === Infinity) {
-      const hasShrunk = pageCount <= (1 - MIN_RECLAIM_RATIO) * lastSweep.pageCount;
+      const hasShrunk = pageCount <= (1 - MIN_RECLAIM_RATIO) * this.#smallestPageCount;
       const hasFewerStuckPages =
         lastSweep.stuckPages <= (1 - MIN_RECLAIM_RATIO) * this.#previousStuckPages;
       if (!hasShrunk && hasFewerStuckPages)
@@ -121,6 +124,7 @@ export class Shrinker {
       }
       this.#previousStuckPages = hasShrunk ? Infinity : lastSweep.stuckPages;
     }
+    this.#smallestPageCount = Math.min(this.#smallestPageCount, pageCount);
     freelist.preferBelowPage = targetPageCount;
     const bucketNames = this.#db.view.bucketNames();
     const initial = {
@@ -129,7 +133,6 @@ export class Shrinker {
       key: null,
       stuckPages: 0,
       largestStuckPages: 0,
-      pageCount,
     };
     // A sweep moves the nodes in pages [from, to). A node may move to any free run below its
     // current page or below `targetLimit`. A normal sweep has the limit 0, so it moves nodes only

@@ -1,6 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
+import { SimRandom } from "../../../test/simulation/sim-random.ts";
+import { overrideLimits } from "../../../test/support/override-limits.ts";
 import { assertWithSmallLimits } from "../../../test/support/property.ts";
 import { scaled } from "../../../test/support/scale.ts";
 import { checkState } from "./check.ts";
@@ -81,7 +83,10 @@ class TestDb {
   shrinkToEnd(maxWork: number): number {
     this.shrink = new Shrinker(this.db);
     let count = 0;
-    for (; !this.shrink.isDone; count++) this.commit(() => {}, maxWork);
+    for (; !this.shrink.isDone; count++) {
+      assert.ok(count < 1000, "shrinking does not end");
+      this.commit(() => {}, maxWork);
+    }
     this.commit(() => {});
     return count;
   }
@@ -619,5 +624,26 @@ test("medium-sized values are packed two per leaf again after every second value
     const { sizeBytes, freeBytes, pageSize } = store.db;
     const pages = (sizeBytes - freeBytes) / pageSize;
     assert.ok(pages <= 100 * pagesPerPair + 10, `${valueBytes} bytes: ${pages} pages`);
+  }
+});
+
+test("shrinking ends even if each evacuation undoes the previous sweep", () => {
+  overrideLimits({ HEADROOM_PAGES: 2 });
+  for (const seed of [149, 599, 677]) {
+    const random = new SimRandom(seed);
+    const store = new TestDb(1024);
+    for (let round = 0; round < 4; round++) {
+      store.commit((tx) => {
+        for (let count = 0; count < 5; count++) {
+          put(
+            tx,
+            "key",
+            `key${random.below(12)}`,
+            "v".repeat(random.below(random.pick([300, 9000, 30_000]))),
+          );
+        }
+      });
+    }
+    assert.ok(store.shrinkToEnd(1000) < 20);
   }
 });
