@@ -79,7 +79,10 @@ export const CONNECTION_WINDOW_BYTES: number = 8 * MIB;
  * @atLeast 1024 An ordinary request must fit.
  */
 export const MAX_HEADER_BLOCK_BYTES: number = 32 * 1024;
-/** Limits the frames of a header block after the first (CVE-2024-27316: endless CONTINUATION). */
+/**
+ * Limits the frames of a header block after the first (CVE-2024-27316: endless CONTINUATION).
+ * @atLeast 4 A client may split an ordinary header block.
+ */
 export const MAX_CONTINUATION_FRAMES = 16;
 /**
  * SETTINGS_MAX_HEADER_LIST_SIZE, the decoded size. The auth token is the only large field.

@@ -268,7 +268,11 @@ export class ModelChecker {
     const otherPinCount = pins.count - 1;
     while (!sized.measure(1)) assert.equal(pins.count, otherPinCount + 1);
     const parts: Uint8Array[] = [];
-    while (!sized.areAllKeysSent) parts.push(sized.next(1 + ((parts.length * 37) % 200)).slice());
+    while (!sized.areAllKeysSent) {
+      parts.push(sized.next(1 + ((parts.length * 37) % 200)).slice());
+      // After a cache miss, time must pass for the records to arrive.
+      if (parts.at(-1)!.length === 0) this.#storage.save();
+    }
     sized.close();
     assert.equal(pins.count, otherPinCount);
     const message = Buffer.concat(parts);
