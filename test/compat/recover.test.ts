@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { mkdtempSync } from "node:fs";
+import { mkdtempSync, readdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { bytes, text } from "../../src/client/rpc/bytes.ts";
@@ -55,4 +55,31 @@ for (const version of variants(["3.7", "3.6"] as const, 1)) {
     await standby.untilHealthy();
     assert.equal(text((await standby.client.kv.range({ key })).kvs[0]!.value), "new");
   });
+}
+
+for (const version of variants(["3.7", "3.6", "3.5"] as const, 1)) {
+  for (const writer of ["etcd", "Quorate"].slice(0, version === "3.7" ? 2 : 1)) {
+    test(`etcd ${version} starts from the salvaged pages of ${writer}`, async (t) => {
+      const etcd = stockBinaries(version)["etcd"]!;
+      const cluster = await ProcessCluster.start(mkdtempSync(join(root, "c-")), [
+        writer === "etcd" ? etcd : OUR_ETCD,
+      ]);
+      t.after(() => cluster.close());
+      const member = cluster.members[0]!;
+      const { dataDir } = member.config;
+      const { header } = await member.client.kv.put({ key, value: bytes("kept") });
+      await member.stop("SIGTERM");
+      writeFileSync(`${dataDir}/member/snap/db`, Buffer.alloc(8192), { flag: "r+" });
+      for (const name of readdirSync(`${dataDir}/member/wal`))
+        writeFileSync(`${dataDir}/member/wal/${name}`, "");
+      assert.match((await runRecoverCommand(dataDir, "--yes")).output, /^Recovered.*INEXACT/s);
+      member.start([], etcd);
+      await member.untilHealthy();
+      const found = await member.client.kv.range({ key });
+      assert.deepEqual(
+        [found.header!.clusterId, text(found.kvs[0]!.value)],
+        [header!.clusterId, "kept"],
+      );
+    });
+  }
 }

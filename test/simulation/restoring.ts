@@ -6,6 +6,7 @@ import { gunzipSync } from "node:zlib";
 import { silentLogger } from "../../src/base/log.ts";
 import type { Disk } from "../../src/io/io.ts";
 import { MemoryDisk } from "../../src/io/memory-disk.ts";
+import { toPromise } from "../../src/io/task.ts";
 import { initialMembers } from "../../src/server/bootstrap/boot.ts";
 import { forceNewCluster } from "../../src/server/bootstrap/force-new-cluster.ts";
 import {
@@ -147,9 +148,9 @@ export async function runRecover(
   const recovery = new Recovery({ disk, clock, random }, options);
   const run = async (): Promise<RecoveryPlan> => {
     try {
-      const plan = await recovery.plan();
+      const plan = await toPromise(recovery.plan());
       onPlanned?.();
-      await recovery.run();
+      await toPromise(recovery.run());
       return plan;
     } finally {
       recovery.close();

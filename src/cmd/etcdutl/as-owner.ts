@@ -10,7 +10,7 @@ import { NodeDisk } from "../../io/node-disk.ts";
 import type { DataDirOptions } from "../../storage/data-dir.ts";
 import { Exit, ExitCode } from "../common/exit.ts";
 
-/** If the process is root, runs `command` as the data's owner, with paths that this user can use. */
+/** If the process is root, runs `command` as the data's owner, with paths that work for it. */
 export async function asOwner(
   paths: DataDirOptions,
   command: (paths: DataDirOptions) => Promise<void>,
@@ -43,7 +43,7 @@ export async function asOwner(
   }
 }
 
-/** Returns undefined if the data is root's, or absent. A user's link to root's data is the user's. */
+/** Returns undefined for absent data and for root's, unless a user's link leads to it. */
 function findOwner(dataDir: string): Stats | undefined {
   const member = `${dataDir}/member`;
   if (!existsSync(member)) return undefined;

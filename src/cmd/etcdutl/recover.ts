@@ -1,9 +1,13 @@
 // `etcdutl recover`: flags, plan output and confirmation. server/bootstrap/recover.ts has the
 // algorithm.
 
+import { countOf, numberText } from "../../base/english.ts";
+import { latin1Bytes } from "../../base/latin1.ts";
 import { silentLogger } from "../../base/log.ts";
 import { printable } from "../../base/printable.ts";
 import type { CommandBody } from "../../cli/command.ts";
+import { quote } from "../../cli/go-text.ts";
+import type { File } from "../../io/io.ts";
 import { NodeRandom } from "../../io/node-random.ts";
 import { toPromise } from "../../io/task.ts";
 import { PeerTls } from "../../net/peer/peer-tls.ts";
@@ -18,13 +22,16 @@ import {
   type RecoveryOptions,
   type RecoveryPlan,
 } from "../../server/bootstrap/recover.ts";
-import { localRecordsOf } from "../../storage/data-dir.ts";
+import { KEY_DOUBTS } from "../../server/salvage/report.ts";
+import { localRecordsOf, memberPaths } from "../../storage/data-dir.ts";
 import { Records } from "../../storage/local-record-table.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { displayName } from "../../wire/health-report.ts";
 import { confirm } from "../common/confirm.ts";
 import { badArguments, Exit, ExitCode } from "../common/exit.ts";
+import { ProgressLine } from "../common/progress-line.ts";
 import { asOwner } from "./as-owner.ts";
+import { decompressIfNeeded } from "./decompress.ts";
 import { requireFlags, type UtlSession } from "./utl-session.ts";
 
 /** The value that Kubernetes recommends for a restore. It covers 11 days at 1,000 writes/s. */
@@ -32,13 +39,17 @@ const DEFAULT_BUMP = 1_000_000_000n;
 /** Keeps revisions far below 2^53, up to which they are exact. */
 const MAX_BUMP = 10n ** 14n;
 
-export const recoverCommand: CommandBody<UtlSession> = {
-  long: `Turns a stopped voter or learner into a new single-member cluster, after a majority has failed.
+/** Of each list in the report, the terminal shows this many lines. */
+const MAX_SHOWN_LINES = 10;
 
-Fence the other members first; see "etcdctl runbook quorum-loss". Writes that this member has not
-received are lost. The command shows its plan and asks for confirmation, and refuses if it can reach
-a quorum. It keeps a copy of the old data, and can be interrupted and repeated. Afterward, start the
-member with its usual flags.`,
+export const recoverCommand: CommandBody<UtlSession> = {
+  long: `Turns a stopped member into a new single-member cluster, after its files were damaged or a
+majority has failed. It works on the files of Quorate and of etcd 3.5 to 3.7, and both can start on
+the result. See "etcdctl runbook member-does-not-start" and "etcdctl runbook quorum-loss".
+
+Fence any other members first. The command shows what it can recover and what may be lost, asks for
+confirmation, and refuses if it can reach a quorum. It keeps a copy of the old data, and can be
+interrupted and repeated. Afterward, start the member with its usual flags.`,
   validate: requireFlags("data-dir"),
   prepare(flags) {
     const dataDir = flags.string("data-dir", "", "data directory of the stopped member");
@@ -53,21 +64,44 @@ member with its usual flags.`,
       false,
       "continue although another member's peer port accepts connections without identifying itself",
     );
+    const snapshotPath = flags.string(
+      "snapshot",
+      "",
+      "an earlier snapshot of this cluster, to fill in what the database has lost",
+    );
+    const name = flags.string("name", "", "the member's name, if its WAL is lost");
+    const disableAuth = flags.boolean(
+      "disable-auth",
+      false,
+      "turn authentication off, if the root user is lost",
+    );
     const yes = flags.boolean("yes", false, "do not ask for confirmation");
     return async (session, args) => {
       if (args.length > 0) throw badArguments("recover command accepts no arguments");
       if (bump.value > MAX_BUMP) throw badArguments(`--bump-revision must not exceed ${MAX_BUMP}`);
+      const snapshot = await openSnapshot(session, snapshotPath.value);
       const options = {
+        snapshot,
+        name: name.value || undefined,
+        disablesAuth: disableAuth.value,
         dataDir: dataDir.value,
         walDir: walDir.value === "" ? undefined : walDir.value,
         bumpRevision: Number(bump.value),
         ignoresUnknown: ignoreUnknown.value,
         isConfirmed: yes.value,
       };
-      await asOwner(options, (paths) => recover(session, { ...options, ...paths }));
+      await asOwner(options, (paths) => recover(session, { ...options, ...paths })).finally(() =>
+        snapshot?.close(),
+      );
     };
   },
 };
+
+/** Runs before root is dropped, because the member's user often cannot read the backups. */
+async function openSnapshot({ deps }: UtlSession, path: string): Promise<File | undefined> {
+  if (path === "") return undefined;
+  return (await decompressIfNeeded(deps.disk, path)) ?? deps.disk.open(path, { mode: "read" });
+}
 
 interface CommandOptions extends RecoveryOptions {
   readonly ignoresUnknown: boolean;
@@ -76,19 +110,32 @@ interface CommandOptions extends RecoveryOptions {
 
 async function recover(session: UtlSession, options: CommandOptions): Promise<void> {
   const { console, clock, disk } = session.deps;
-  const recovery = new Recovery({ disk, clock, random: new NodeRandom() }, options);
+  const newLine = (): ProgressLine => new ProgressLine(console, () => clock.monotonicMs());
+  let phase = { text: "", line: newLine() };
+  const endProgress = (): void => phase.line.end();
+  const onProgress = (done: number, total: number, text: string): void => {
+    if (text !== phase.text) {
+      endProgress();
+      phase = { text, line: newLine() };
+    }
+    phase.line.update(done, total, text);
+  };
+  const recovery = new Recovery({ disk, clock, random: new NodeRandom(), onProgress }, options);
   try {
-    const plan = await recovery.plan();
+    const plan = await toPromise(recovery.plan()).finally(endProgress);
     if (plan.isRepeat) console.err("This member has already been recovered.\n");
     else {
       const probed = await probe(session, options, plan);
       console.err(membersText(probed));
       const obstacle = findObstacle(plan, probed, options);
       if (obstacle !== undefined) throw new Exit(ExitCode.Error, obstacle);
+      console.err(reportText(plan, MAX_SHOWN_LINES));
+      if (plan.report.verdict === "inexact")
+        console.err(`The full report is in ${saveReport(session, options, plan)}.\n`);
       console.err(planText(plan));
       if (!options.isConfirmed) await confirm(console);
     }
-    await recovery.run();
+    await toPromise(recovery.run()).finally(endProgress);
     const name = printable(displayName(plan.self));
     session.print(
       `Recovered ${name} at revision ${plan.newRevision}. Start it with its usual flags.\n`,
@@ -141,28 +188,89 @@ function membersText(probed: readonly ProbedMember[]): string {
   return lines.length === 0 ? "" : `Other members:\n${lines.join("")}`;
 }
 
+function reportText({ diagnosis, report, revision }: RecoveryPlan, maxLines: number): string {
+  const list = (title: string, items: readonly string[]): string[] => {
+    const more = items.length > maxLines ? [`and ${numberText(items.length - maxLines)} more`] : [];
+    const shown = [...items.slice(0, maxLines), ...more].map((item) => `  ${item}`);
+    return items.length === 0 ? [] : [title, ...shown];
+  };
+  const state = `every write up to revision ${revision} (entry ${report.index}), where this member's files end`;
+  const verdicts = {
+    exact: `EXACT. It has ${state}.`,
+    unverified: `NO LOSS FOUND, but not provably exact. It appears to have ${state}.`,
+    inexact: "INEXACT. Acknowledged writes may be lost.",
+  };
+  const gaps = report.gaps.map(({ from, to }) =>
+    to === Infinity
+      ? `${from} and later, if there were any`
+      : from === to
+        ? `${from}`
+        : `${from} to ${to}`,
+  );
+  const lines = [
+    ...list("Damage:", diagnosis.action === "start" ? [] : [diagnosis.problem]),
+    ...list("Sources:", report.sources),
+    `Result: ${verdicts[report.verdict]}`,
+    ...list(
+      "Revisions that are not accounted for. Keys that they changed may be stale, missing or resurrected:",
+      gaps,
+    ),
+    ...Object.entries(KEY_DOUBTS).flatMap(([kind, meaning]) => {
+      const keys = [...report.keys]
+        .filter(([, doubt]) => doubt === kind)
+        .map(([key]) => key)
+        .sort();
+      return list(
+        `${countOf(keys.length, "key")} ${meaning}:`,
+        keys.map((key) => quote(latin1Bytes(key))),
+      );
+    }),
+    ...report.notes,
+  ];
+  return `${lines.map(printable).join("\n")}\n`;
+}
+
+/** Returns the path. The file is written before the confirmation, so that it can be read first. */
+function saveReport({ deps }: UtlSession, options: RecoveryOptions, plan: RecoveryPlan): string {
+  const path = `${memberPaths(options).member}/recovery-report.txt`;
+  deps.disk.remove(path);
+  const file = deps.disk.open(path, { mode: "create" });
+  try {
+    file.writeBlocking(Buffer.from(reportText(plan, Infinity)), 0);
+    file.syncBlocking();
+  } finally {
+    file.close();
+  }
+  return path;
+}
+
 function planText(plan: RecoveryPlan): string {
   const { self, revision, newRevision, alarms, oldDataPath } = plan;
   const name = printable(displayName(self));
-  const lines = [
-    "Plan:",
-    `  1. Copy the current data to ${oldDataPath}.`,
-    `  2. Make ${name} the only member and a voter. Remove all other members permanently.`,
-    newRevision > revision
-      ? `  3. Raise the revision from ${revision} to ${newRevision} and compact the history, so that clients list again.`
-      : `  3. Continue at revision ${revision}. Clients that have seen a later one will miss changes without an error.`,
+  const clusterWarnings = [
     `Writes after revision ${revision} are lost, if the cluster has accepted any.`,
     self.isLearner
       ? `${name} is a learner, so it can lack acknowledged writes even if it was connected.`
       : `${name} can lack the last acknowledged writes, and all since it was last connected.`,
+    "Members that this host cannot reach may still be serving clients. Continue only if they are fenced.",
+  ];
+  const lines = [
+    "Plan:",
+    `  1. Copy the current data to ${oldDataPath}.`,
+    plan.others.length === 0
+      ? "  2. Replace the database with this result, and start a new WAL."
+      : `  2. Make ${name} the only member and a voter. Remove all other members permanently.`,
+    newRevision > revision
+      ? `  3. Raise the revision from ${revision} to ${newRevision} and compact the history, so that clients list again.`
+      : `  3. Continue at revision ${revision}. Clients that have seen a later one will miss changes without an error.`,
     ...plan.doubts.map(printable),
-    "Users are kept, and leases restart with their full TTL.",
+    `Authentication will be ${plan.isAuthEnabled ? "on" : "off"}. Leases restart with their full TTL.`,
     ...alarms.map(({ alarm }) =>
       alarm === AlarmType.CORRUPT
         ? "The CORRUPT alarm stays active. This member's data may be wrong; prefer another member or a backup."
         : "The NOSPACE alarm stays active.",
     ),
-    "Members that this host cannot reach may still be serving clients. Continue only if they are fenced.",
+    ...(plan.others.length === 0 ? [] : clusterWarnings),
   ];
   return `${lines.join("\n")}\n`;
 }

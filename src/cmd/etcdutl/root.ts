@@ -86,7 +86,7 @@ const commands: readonly Command<UtlSession>[] = [
   {
     name: "recover",
     noAbbreviation: true,
-    short: "Turns a stopped member into a new cluster after quorum loss",
+    short: "Recovers a stopped member from damaged files or quorum loss",
     load: async () => (await import("./recover.ts")).recoverCommand,
   },
   {

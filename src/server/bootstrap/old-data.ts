@@ -3,7 +3,6 @@
 
 import { type Disk, removeQuietly } from "../../io/io.ts";
 import { type DataDirOptions, memberPaths } from "../../storage/data-dir.ts";
-import { listSegments } from "../../storage/wal/segment.ts";
 
 /** Matches the name of a copy in the data directory. */
 export const OLD_DATA_NAME: RegExp = /^member\.before-recovery-\d+-\d+$/;
@@ -30,7 +29,12 @@ export function memberDataBytes(disk: Disk, options: DataDirOptions): number {
 }
 
 /** Creates `target` atomically and durably, unless it exists. @throws an I/O error */
-export function copyMemberData(disk: Disk, options: DataDirOptions, target: string): void {
+export function copyMemberData(
+  disk: Disk,
+  options: DataDirOptions,
+  target: string,
+  onCopied: (bytes: number) => void,
+): void {
   const temporary = `${memberPaths(options).member}.before-recovery.tmp`;
   const directories = [temporary, `${temporary}/snap`, `${temporary}/wal`];
   try {
@@ -38,7 +42,7 @@ export function copyMemberData(disk: Disk, options: DataDirOptions, target: stri
     if (!disk.exists(target)) {
       for (const directory of directories) disk.makeDirectory(directory);
       for (const { path, name } of listFiles(disk, options)) {
-        copyFile(disk, path, `${temporary}/${name}`);
+        copyFile(disk, path, `${temporary}/${name}`, onCopied);
       }
       for (const directory of directories) disk.syncDirectory(directory);
       disk.rename(temporary, target);
@@ -53,16 +57,16 @@ export function copyMemberData(disk: Disk, options: DataDirOptions, target: stri
 /** `name` is the file's path within the copy. */
 function listFiles(disk: Disk, options: DataDirOptions): { path: string; name: string }[] {
   const { member, snap, wal } = memberPaths(options);
-  const segments = listSegments(disk, wal).map(({ name }) => name);
+  const segments = disk.list(wal).filter((name) => /\.(wal|broken)$/.test(name));
   return [
     ...disk.list(member).map((name) => ({ path: `${member}/${name}`, name })),
     ...disk.list(snap).map((name) => ({ path: `${snap}/${name}`, name: `snap/${name}` })),
     ...segments.map((name) => ({ path: `${wal}/${name}`, name: `wal/${name}` })),
-  ].filter(({ path }) => !disk.isDirectory(path));
+  ].filter(({ path, name }) => !name.startsWith("snap/db.tmp.recover") && !disk.isDirectory(path));
 }
 
 /** Leaves holes for zeros, because most of a small member's WAL segment is unused. */
-function copyFile(disk: Disk, from: string, to: string): void {
+function copyFile(disk: Disk, from: string, to: string, onCopied: (bytes: number) => void): void {
   const source = disk.open(from, { mode: "read" });
   try {
     const target = disk.open(to, { mode: "create" });
@@ -74,6 +78,7 @@ function copyFile(disk: Disk, from: string, to: string): void {
       for (let at = 0; at < sizeBytes; at += CHUNK_BYTES) {
         const chunk = buffer.subarray(0, source.read(buffer, at));
         if (!chunk.equals(zeros.subarray(0, chunk.length))) target.writeBlocking(chunk, at);
+        onCopied(chunk.length);
       }
       target.syncBlocking();
     } finally {

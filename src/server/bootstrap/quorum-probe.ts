@@ -28,7 +28,7 @@ export interface ProbedMember {
   readonly error: string;
 }
 
-type OldCluster = Pick<RecoveryPlan, "clusterId" | "self" | "others" | "isOnlyVoter">;
+type OldCluster = Pick<RecoveryPlan, "clusterId" | "self" | "others" | "isNeedless" | "diagnosis">;
 
 export function probeMembers(
   network: Pick<Network, "request">,
@@ -39,17 +39,18 @@ export function probeMembers(
 
 function* probeMember(
   network: Pick<Network, "request">,
-  clusterId: bigint,
+  clusterId: bigint | undefined,
   member: MemberRecord,
 ): Task<ProbedMember> {
   let signOfLife: Error | undefined;
   const read = (response: PeerResponse): void => {
     const id = response.headers["x-etcd-cluster-id"];
+    const expected = clusterId === undefined ? id : idText(clusterId);
     // A member reports 0 until it knows its cluster.
-    if (id !== undefined && id !== "0" && id !== idText(clusterId)) {
+    if (id !== undefined && id !== "0" && id !== expected) {
       throw new Error("cluster ID mismatch");
     }
-    if (response.status === 200 && id === idText(clusterId)) return;
+    if (response.status === 200 && id === expected) return;
     const error = new Error(errorTextOf(response));
     if (error.message !== NO_DATA_TEXT) signOfLife = error;
     throw error;
@@ -74,23 +75,26 @@ function* probeMember(
 
 /** Returns why the cluster must not be recovered, or undefined if nothing was found. */
 export function findObstacle(
-  { self, others, isOnlyVoter }: OldCluster,
+  { self, others, isNeedless, diagnosis }: OldCluster,
   probed: readonly ProbedMember[],
   { ignoresUnknown = false }: { readonly ignoresUnknown?: boolean } = {},
 ): string | undefined {
-  if (isOnlyVoter) return "this member is the only voter, so it needs no recovery; start it again";
+  if (isNeedless)
+    return "this member is the only voter and is intact, so it needs no recovery; start it again";
+  const canVote = diagnosis.action !== "replace" && diagnosis.action !== "recover";
+  const remedy = canVote ? "start this member again" : 'use "etcdctl member replace"';
   if (probed.some(({ state }) => state === "quorum")) {
-    return "the cluster has a working quorum; start this member again, or fence the others first";
+    return `the cluster has a working quorum; ${remedy}, or fence the others first`;
   }
   const quorum = quorumOf([self, ...others].filter(({ isLearner }) => !isLearner).length);
   const running = probed.filter(
     ({ member, state }) => !member.isLearner && state === "no quorum",
   ).length;
-  const own = self.isLearner ? 0 : 1;
+  const own = self.isLearner || !canVote ? 0 : 1;
   if (running > 0 && own + running >= quorum) {
     return (
-      "enough voting members are left for a quorum, so no write has to be lost; start this member " +
-      'again and see "etcdctl runbook no-leader", or fence the others first'
+      `enough voting members are left for a quorum, so no write has to be lost; ${remedy} ` +
+      'and see "etcdctl runbook no-leader", or fence the others first'
     );
   }
   // One is enough, because it may have a quorum with members that this host cannot reach.

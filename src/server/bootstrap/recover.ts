@@ -1,75 +1,103 @@
-// `etcdutl recover`: turns a stopped member into a single-member cluster, like --force-new-cluster,
-// and bumps the revision, like a restore.
+// `etcdutl recover`: turns a stopped member, whose files may be damaged, into a single-member
+// cluster, like --force-new-cluster, and bumps the revision, like a restore.
 //
 // A bump is not a log entry, so every entry must be applied first, and no later member may replay
 // the old log. The recovery therefore takes the form of a snapshot from a leader:
 //
-//   plan, in memory    --force-new-cluster ─► start ─► apply the whole log ─► bump the revision
-//   carry out          copy the old data ─► write <index>.snap.db and the .snap file
-//                        ─► reset the WAL to that snapshot ─► rename <index>.snap.db to db
+//   plan         inspect ─► salvage into a scratch database ─► remove the others ─► bump
+//   carry out    copy the old data ─► write <index>.snap.db and the .snap file
+//                  ─► replace the WAL with that snapshot ─► rename <index>.snap.db to db
 //
-// Resetting the WAL is atomic, and is the commit point. Before it, the directory is the old
-// member's. After it, the next startup of Quorate or etcd finishes the installation. There is no
-// moment at which the directory looks empty, which would make a startup bootstrap a new cluster.
+// Replacing the WAL is atomic, and is the commit point. Before it, the directory is the old
+// member's. After it, a repeated command finishes the installation. There is no moment at which
+// the directory looks empty, which would make a startup bootstrap a new cluster.
 //
 // The cluster keeps its ID, so the old members are told that they were removed, and exit.
 
-import { Job } from "../../base/job.ts";
+import { countOf, listOf } from "../../base/english.ts";
+import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { silentLogger } from "../../base/log.ts";
-import { type Clock, type Disk, type File, type Random, removeQuietly } from "../../io/io.ts";
-import { MemoryDisk } from "../../io/memory-disk.ts";
-import { finish, toPromise } from "../../io/task.ts";
-import { encodeConfState, idText, type MemberRecord } from "../../state/members.ts";
+import { type File, removeQuietly } from "../../io/io.ts";
+import { finish, runInSlices, type Task } from "../../io/task.ts";
+import { Alarms } from "../../state/alarms.ts";
+import { encodeConfState, idText, type MemberRecord, Members } from "../../state/members.ts";
+import type { Backend } from "../../storage/backend.ts";
 import { copyBackup } from "../../storage/backup/backup.ts";
 import { startAtRevision } from "../../storage/backup/restore.ts";
-import { type DataDirOptions, localRecordsOf, memberPaths } from "../../storage/data-dir.ts";
+import {
+  type DataDirOptions,
+  localRecordsOf,
+  makeDirectoryDurably,
+  memberPaths,
+} from "../../storage/data-dir.ts";
 import { checkDiskSpace } from "../../storage/disk-space.ts";
 import { Records } from "../../storage/local-record-table.ts";
 import type { LocalRecords } from "../../storage/local-records.ts";
-import { snapshotDbFileName, writeSnapshot } from "../../storage/snapshot/snapshots.ts";
+import { AuthKey, Bucket } from "../../storage/schema.ts";
+import {
+  parseSnapName,
+  readV2Dump,
+  snapshotDbFileName,
+  writeSnapshot,
+} from "../../storage/snapshot/snapshots.ts";
 import type { V2Membership } from "../../storage/snapshot/v2-store.ts";
-import { readLog, validSnapshots, type WalSnapshot } from "../../storage/wal/read-log.ts";
-import { hasWal } from "../../storage/wal/segment.ts";
-import { Wal } from "../../storage/wal/wal.ts";
+import type { WalEntry } from "../../storage/wal/record.ts";
+import { replaceWal } from "../../storage/wal/replace.ts";
+import { reachFrom, readEntries } from "../../storage/wal/scan.ts";
+import { encodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
+import { ConfChangeType, EntryType } from "../../wire/generated/messages/raft.ts";
 import { type AlarmMember, AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { displayName } from "../../wire/health-report.ts";
+import { decodeLegacyRequest } from "../../wire/legacy-request.ts";
 import { EvictedData } from "../auto-join/evicted-data.ts";
-import { applyOffline } from "../backup/replayer.ts";
+import { NO_CONF_STATE } from "../backup/replayer.ts";
+import { clusterIdOf, memberIdOf } from "../cluster/identity.ts";
 import { recordForcedIncarnation } from "../cluster/incarnation.ts";
-import { type Booted, boot } from "./boot.ts";
-import { DRY_RUN_OPTIONS } from "./dry-run.ts";
-import { forceNewCluster } from "./force-new-cluster.ts";
+import { confChangeOf } from "../conf-change.ts";
+import { type Inspection, inspect, unlessDamaged } from "../damage/inspection.ts";
+import { type Plan, planFor } from "../damage/plan.ts";
+import { withBackend } from "../damage/rebuild.ts";
+import { commit } from "../salvage/copy-pages.ts";
+import type { SalvageReport } from "../salvage/report.ts";
+import { currentRevision, type SalvageDeps, salvage } from "../salvage/salvage.ts";
+import { membersFromWal } from "../snapshots/logged-members.ts";
 import { copyMemberData, memberDataBytes, oldDataPath } from "./old-data.ts";
+import { findV2Keys, V2DataError } from "./v2-data.ts";
 
 /**
  * The old cluster may have held elections that this member missed. Clients such as Patroni reject a
  * member whose term is lower than one that they have seen, and a higher term would depose it.
  */
 const TERM_BUMP = 1_000_000;
-
-interface RecoveryDeps {
-  readonly disk: Disk;
-  readonly clock: Clock;
-  readonly random: Random;
-}
+const DEFAULT_PEER_URL = "http://localhost:2380";
 
 export interface RecoveryOptions extends DataDirOptions {
-  /** 0 leaves the revision and the history unchanged. */
+  /** 0 leaves the revision and the history unchanged, unless the history has gaps. */
   readonly bumpRevision: number;
+  /** Identifies the member if the WAL no longer does. */
+  readonly name?: string | undefined;
+  /** A backup of this cluster, as a further source. The caller closes it. */
+  readonly snapshot?: File | undefined;
+  readonly disablesAuth?: boolean;
 }
 
 export interface RecoveryPlan {
-  readonly clusterId: bigint;
+  /** Undefined if it is lost. */
+  readonly clusterId: bigint | undefined;
   /** This member and the others, as of the end of the log. */
   readonly self: MemberRecord;
   readonly others: readonly MemberRecord[];
-  /** True if this member is a quorum by itself, whether or not the end of its log is committed. */
-  readonly isOnlyVoter: boolean;
+  /** What is wrong with the files, and what a startup would do about it. */
+  readonly diagnosis: Plan;
+  readonly report: SalvageReport;
+  /** True if this member is provably intact and a quorum by itself. */
+  readonly isNeedless: boolean;
   /** The revision after every entry in the log. */
   readonly revision: number;
   readonly newRevision: number;
+  readonly isAuthEnabled: boolean;
   readonly alarms: readonly AlarmMember[];
-  /** The member's own reasons to distrust its data, as sentences. */
+  /** Sentences about the member's identity, and its own reasons to distrust its data. */
   readonly doubts: readonly string[];
   readonly oldDataPath: string;
   /** True if an earlier run has passed the commit point, and the member has not run since. */
@@ -79,200 +107,333 @@ export interface RecoveryPlan {
 /** The state in which the new cluster starts. */
 interface Outcome {
   readonly plan: RecoveryPlan;
-  /** The newest snapshot record of the old log. */
-  readonly oldSnapshot: WalSnapshot;
+  readonly clusterId: bigint;
   readonly index: number;
   readonly term: number;
   readonly membership: V2Membership;
 }
 
+interface Findings extends Pick<RecoveryPlan, "diagnosis" | "report" | "isRepeat"> {
+  readonly inspection: Inspection;
+  /** The membership changes and v2 requests after the newest snapshot. */
+  readonly entries: readonly WalEntry[];
+}
+
 export class Recovery {
-  readonly #deps: RecoveryDeps;
+  readonly #deps: SalvageDeps;
   readonly #options: RecoveryOptions;
-  /** Holds the recovered database until it is written. */
-  readonly #overlay = new MemoryDisk();
-  /** Keeps the member from starting. */
-  #lock: File | undefined;
+  readonly #paths: ReturnType<typeof memberPaths>;
+  /** Holds the recovered database until it is installed. */
+  readonly #scratchPath: string;
+  /** They keep the member from starting. */
+  readonly #locks: File[] = [];
+  #isLocked = false;
   #outcome: Outcome | undefined;
 
   /** The caller must call `close`. */
-  constructor(deps: RecoveryDeps, options: RecoveryOptions) {
+  constructor(deps: SalvageDeps, options: RecoveryOptions) {
     this.#deps = deps;
     this.#options = options;
+    this.#paths = memberPaths(options);
+    // Startup deletes files with this prefix, in etcd too.
+    this.#scratchPath = `${this.#paths.snap}/db.tmp.recover`;
   }
 
-  /** Changes no file. @throws Error if the member is running, or its data is unusable */
-  async plan(): Promise<RecoveryPlan> {
-    const { disk, clock, random } = this.#deps;
-    const { dataDir, walDir } = this.#options;
-    const paths = memberPaths(this.#options);
-    if (!disk.exists(paths.member) || !hasWal(disk, paths.wal)) {
-      throw new Error(`${paths.wal} has no WAL; check --data-dir and --wal-dir`);
-    }
-    if (disk.exists(paths.database)) this.#lock = disk.open(paths.database, { mode: "read" });
-    if (this.#lock?.tryLock("exclusive") === false) {
-      throw new Error(`another process has ${paths.database} open; stop the member first`);
-    }
-    this.#overlay.overlay(disk, paths.member);
-    if (walDir !== undefined) this.#overlay.overlay(disk, walDir);
-
-    const io = { disk: this.#overlay, clock, random };
-    const options = { ...DRY_RUN_OPTIONS, dataDir, walDir, autoRepair: false };
-    const log = silentLogger;
-    const lastKeptIndex = await forceNewCluster({ ...io, log, options });
-    const booted = Job.runSync(boot({ io, log, options, onFatal: rethrow }));
-    try {
-      this.#outcome = await this.#recoverInMemory(booted, lastKeptIndex);
-      return this.#outcome.plan;
-    } catch (error) {
-      // An entry may be partially applied.
-      booted.backend.freeze();
-      throw error;
-    } finally {
-      booted.wal.close();
-      await new Promise<void>((resolve) => booted.backend.close(resolve));
-    }
-  }
-
-  /** The entries after `lastKeptIndex` are the membership changes of --force-new-cluster. */
-  async #recoverInMemory(booted: Booted, lastKeptIndex: number): Promise<Outcome> {
-    const { state, backend, dataDir, memberId, clusterId } = booted;
-    const [problem] = backend.checkIntegrity();
-    if (problem !== undefined) {
-      throw new Error(`${dataDir.databasePath} is corrupted: ${problem}; use another member`);
-    }
-    const oldSnapshot = validSnapshots(this.#overlay, dataDir.walDirectory).at(-1)!;
-    const { contents } = readLog(this.#overlay, dataDir.walDirectory, oldSnapshot);
-    const applyUpTo = async (lastIndex: number): Promise<void> => {
-      for (const entry of contents.entries) {
-        if (entry.index <= state.appliedIndex || entry.index > lastIndex) continue;
-        await toPromise(applyOffline(state, backend, entry));
-      }
-    };
-
-    const wasOnlyVoter = state.members.isLastVoter(memberId);
-    await applyUpTo(lastKeptIndex);
-    const isOnlyVoter = wasOnlyVoter && state.members.isLastVoter(memberId);
-    const oldMembers = state.members.all().map((member) => ({ ...member }));
-    const self = oldMembers.find(({ id }) => id === memberId);
-    if (self === undefined) {
-      throw new Error(
-        `member ${idText(memberId)} was removed from its cluster, or has never caught up with ` +
-          "it; use another member, or restore a backup",
-      );
-    }
-    await applyUpTo(contents.lastIndex);
-    const { voters, learners } = state.members.confState();
-    if (voters.length !== 1 || voters[0] !== memberId || learners.length > 0) {
-      throw new Error(
-        "the WAL and the database disagree about the membership; start and stop the member once",
-      );
-    }
-
-    const { term: oldTerm = 0, vote = 0n } = contents.hardState ?? {};
+  /** Changes no existing file. @throws Error if the member is running, or cannot be recovered */
+  *plan(): Task<RecoveryPlan> {
+    const { disk, clock, onProgress } = this.#deps;
+    this.#lock();
+    onProgress?.(0, 0, "verifying the files");
+    const inspection = yield* runInSlices(clock, inspect(disk, this.#options));
+    const diagnosis = yield* runInSlices(clock, planFor(disk, inspection));
+    const { wal, database, members } = inspection;
+    const { entries, lastIndex } = this.#readMembershipEntries(inspection);
+    const snapshot = wal.snapshots.at(-1);
+    const installed =
+      inspection.received ?? (database.corruption ? undefined : database.commits[0]);
     // A single voter votes for itself as soon as it starts, and a restore records a vote too.
-    const isRepeat = contents.lastIndex === oldSnapshot.index && vote === 0n;
-    const index = isRepeat ? oldSnapshot.index : contents.lastIndex + 1;
-    const term = isRepeat ? oldTerm : oldTerm + TERM_BUMP;
-    const revision = state.mvcc.currentRevision;
-    const newRevision = revision + (isRepeat ? 0 : this.#options.bumpRevision);
-    if (newRevision > revision) startAtRevision(backend, silentLogger, newRevision);
-    backend.setConfState(encodeConfState(confStateOf(memberId)));
-    backend.resetApplied(index, term);
-    // The saved key index knows neither the bump nor the compactions of the replay.
-    backend.setCheckpointId(0);
+    const isRepeat =
+      wal.isEndIntact &&
+      wal.hardState?.vote === 0n &&
+      snapshot?.index === wal.lastIndex &&
+      snapshot.term >= TERM_BUMP &&
+      installed?.appliedIndex === snapshot.index &&
+      members.length === 1;
+    // The only reason to recover etcd's only voter is that it does not work.
+    const isUnverifiable = !database.commits[0]?.hasChecksums && hasOneVoter(members);
+    makeDirectoryDurably(disk, this.#paths.snap);
+    const report = yield* salvage(this.#deps, inspection, {
+      path: this.#scratchPath,
+      lastIndex,
+      isSuspect: !isRepeat && (diagnosis.action !== "start" || isUnverifiable),
+      snapshotPath: this.#copySnapshot(),
+      disablesAuth: this.#options.disablesAuth === true,
+    });
+    const findings = { inspection, diagnosis, report, entries, isRepeat };
+    this.#outcome = yield* withBackend(this.#deps, this.#scratchPath, (backend) =>
+      this.#startNewCluster(backend, findings),
+    );
+    return this.#outcome.plan;
+  }
 
-    const { members, alarms } = state;
+  #lock(): void {
+    const { disk } = this.#deps;
+    const { member, database, wal } = this.#paths;
+    if (!disk.isDirectory(wal) || !disk.isDirectory(member)) {
+      const missing = disk.isDirectory(member) ? wal : member;
+      throw new Error(
+        `${missing} does not exist; check --data-dir and --wal-dir. If the directory is lost, create it empty`,
+      );
+    }
+    // A quarantined member has no database to lock.
+    for (const path of [database, wal].filter((one) => disk.exists(one))) {
+      const file = disk.open(path, { mode: "read" });
+      this.#locks.push(file);
+      if (!file.tryLock("exclusive"))
+        throw new Error(`another process has ${path} open; stop the member first`);
+    }
+    this.#isLocked = true;
+  }
+
+  /** The log ends before this member's uncommitted removal, because its ID could never return. */
+  #readMembershipEntries({ wal, ids, committedIndex }: Inspection): {
+    entries: WalEntry[];
+    lastIndex: number;
+  } {
+    const entries: WalEntry[] = [];
+    const after = wal.snapshots.at(-1)?.index ?? 0;
+    for (const entry of readEntries(this.#deps.disk, wal, { after, last: wal.lastIndex })) {
+      const change = entry.type === EntryType.EntryNormal ? undefined : confChangeOf(entry);
+      const isOwnRemoval =
+        change?.type === ConfChangeType.ConfChangeRemoveNode && change.nodeId === ids?.memberId;
+      if (isOwnRemoval && entry.index > committedIndex)
+        return { entries, lastIndex: entry.index - 1 };
+      if (change !== undefined || decodeLegacyRequest(entry.data)) entries.push(entry);
+    }
+    return { entries, lastIndex: wal.lastIndex };
+  }
+
+  #copySnapshot(): string | undefined {
+    const { snapshot } = this.#options;
+    if (snapshot === undefined) return undefined;
+    const path = `${this.#scratchPath}-snapshot`;
+    this.#deps.disk.remove(path);
+    // A plain copy of the database file has no hash at its end.
+    copyBackup(this.#deps.disk, snapshot, path, {
+      skipHashCheck: snapshot.sizeBytes() % 512 === 0,
+    });
+    return path;
+  }
+
+  /** Edits the salvaged database. */
+  *#startNewCluster(backend: Backend, findings: Findings): Task<Outcome> {
+    const { disk } = this.#deps;
+    const { inspection, diagnosis, report, entries, isRepeat } = findings;
+    const { wal, ids, database, committedIndex } = inspection;
+    const doubts: string[] = [];
+    const members = this.#loadMembers(backend, findings, doubts);
+    const oldMembers = members.all();
+    const self = this.#identify(members, findings, doubts);
+    const others = oldMembers.filter(({ id }) => id !== self.id);
+    members.correct([
+      { id: self.id, description: "", expected: { ...self, isLearner: false } },
+      ...others.map(({ id }) => ({ id, description: "", expected: undefined })),
+    ]);
+
+    const oldTerm = Math.max(
+      wal.hardState?.term ?? 0,
+      wal.runs.at(-1)?.term ?? 0,
+      backend.term,
+      (database.commits[0]?.term ?? 0) % 2 ** 40,
+    );
+    const oldIndex = Math.max(report.index, wal.lastIndex);
+    const [index, term] = isRepeat ? [oldIndex, oldTerm] : [oldIndex + 1, oldTerm + TERM_BUMP];
+    const revision = currentRevision(backend);
+    // A history with gaps must not be readable.
+    const hasGaps = report.keys.size > 0 || (report.gaps[0]?.from ?? Infinity) <= revision;
+    const newRevision = revision + (isRepeat ? 0 : this.#options.bumpRevision || Number(hasGaps));
+    if (newRevision > revision) startAtRevision(backend, silentLogger, newRevision);
+    if (this.#options.disablesAuth) backend.put(Bucket.auth, AuthKey.enabled, new Uint8Array(1));
+    backend.setConfState(encodeConfState({ ...NO_CONF_STATE, voters: [self.id] }));
+    backend.resetApplied(index, term);
+    yield* commit(backend);
+
+    const alarms = new Alarms(backend);
+    alarms.restore();
+    const isIntact = diagnosis.action === "start" && database.commits[0]?.hasChecksums === true;
+    const isSettled = entries.every((entry) => entry.index <= committedIndex);
+    // Damaged files with the same last entry can still differ, so they never share a copy.
+    let copyNumber = oldIndex;
+    while (!isIntact && disk.exists(oldDataPath(this.#options, oldTerm, copyNumber))) copyNumber++;
     const plan = {
-      clusterId,
+      clusterId: ids?.clusterId,
       self,
-      others: oldMembers.filter((member) => member !== self),
-      isOnlyVoter,
+      others,
+      diagnosis,
+      report,
+      isNeedless:
+        isIntact &&
+        isSettled &&
+        !self.isLearner &&
+        hasOneVoter(oldMembers) &&
+        !this.#options.disablesAuth,
       revision,
       newRevision,
+      isAuthEnabled: backend.get(Bucket.auth, AuthKey.enabled)?.[0] === 1,
       // The recovered member disarms the alarms of the members that it has removed.
       alarms: alarms.list(AlarmType.NONE).filter(({ memberID }) => !members.isRemoved(memberID)),
-      doubts: findDoubts(localRecordsOf(this.#deps.disk, this.#options), memberId, oldMembers),
-      oldDataPath: oldDataPath(this.#options, oldTerm, lastKeptIndex),
+      doubts: [...doubts, ...findDoubts(localRecordsOf(disk, this.#options), self.id, others)],
+      oldDataPath: oldDataPath(this.#options, oldTerm, copyNumber),
       isRepeat,
     };
+    // The ID is derived from the initial members, so this gives the old one if they never changed.
+    const clusterId = ids?.clusterId ?? clusterIdOf([self, ...others].map(({ id }) => id));
     const membership = {
       members: members.all(),
       removed: members.removed(),
       version: members.clusterVersion,
     };
-    return { plan, oldSnapshot, index, term, membership };
+    return { plan, clusterId, index, term, membership };
+  }
+
+  /** Prefers the `.snap` file and the WAL to a database that is damaged, or that etcd wrote. */
+  #loadMembers(backend: Backend, findings: Findings, doubts: string[]): Members {
+    const { disk } = this.#deps;
+    const { inspection, diagnosis, report, entries } = findings;
+    const members = new Members(backend, { maxLearners: Infinity, serverVersion: ETCD_VERSION });
+    members.restore();
+    if (inspection.database.commits[0]?.hasChecksums && report.verdict === "exact") return members;
+    const snapDirectory = this.#paths.snap;
+    const snapshot = inspection.wal.snapshots.at(-1) ?? { index: 0 };
+    const source = {
+      disk,
+      snapDirectory,
+      snapshot,
+      entries,
+      appliedIndex: Infinity,
+      maxLearners: Infinity,
+    };
+    const logged = unlessDamaged(() => membersFromWal(source));
+    if (logged !== undefined && reachFrom(inspection.wal, snapshot.index) >= report.index) {
+      members.correct(members.findCorrections(logged));
+    } else if (members.all().length === 0) {
+      members.correct(
+        inspection.members.map((expected) => ({ id: expected.id, description: "", expected })),
+      );
+    }
+    const v2Keys = findV2Keys(
+      unlessDamaged(() => readV2Dump(disk, snapDirectory, snapshot.index)),
+      entries,
+    );
+    if (v2Keys.length > 0 && !inspection.database.commits[0]?.hasChecksums) {
+      if (diagnosis.action === "start") throw new V2DataError(v2Keys);
+      doubts.push(
+        `The v2 store is not recovered, so ${countOf(v2Keys.length, "v2 key")} will be lost.`,
+      );
+    }
+    return members;
+  }
+
+  #identify(
+    members: Members,
+    { inspection: { ids }, report }: Findings,
+    doubts: string[],
+  ): MemberRecord {
+    const { name } = this.#options;
+    const all = members.all();
+    const matches = all.filter((one) =>
+      ids ? one.id === ids.memberId : one.name === (name ?? one.name),
+    );
+    if (ids === undefined) {
+      if (all.length > 0 && matches.length !== 1) {
+        throw new Error(
+          `the WAL no longer says which member this is; pass --name with ${listOf(all.map(displayName), "or")}`,
+        );
+      }
+      doubts.push("The cluster ID is lost, so it may change.");
+    } else if (
+      members.isRemoved(ids.memberId) ||
+      (matches.length === 0 && report.verdict !== "inexact")
+    ) {
+      throw new Error(
+        `member ${idText(ids.memberId)} was removed from its cluster, or has never caught up with ` +
+          "it; use another member, or restore a backup",
+      );
+    }
+    if (matches[0]?.peerUrls.length) return matches[0];
+    doubts.push(
+      'The peer URL is lost. Set it with "etcdctl member update" before you add members.',
+    );
+    const peerUrls = [DEFAULT_PEER_URL];
+    const id = ids?.memberId ?? matches[0]?.id ?? memberIdOf(peerUrls, "etcd-cluster");
+    return { id, name: name ?? "", peerUrls, clientUrls: [], isLearner: false };
   }
 
   /** Carries out the plan. It may be interrupted at any point. @throws an I/O error */
-  async run(): Promise<void> {
-    const { disk } = this.#deps;
-    const outcome = this.#outcome!;
-    const { plan, index } = outcome;
-    const paths = memberPaths(this.#options);
+  *run(): Task {
+    const { disk, clock, onProgress } = this.#deps;
+    const { plan, clusterId, index, term, membership } = this.#outcome!;
+    const { snap, wal, database } = this.#paths;
+    const memberId = plan.self.id;
     const records = localRecordsOf(disk, this.#options);
-    const receivedPath = `${paths.snap}/${snapshotDbFileName(index)}`;
+    const snapshot = { index, term, confState: { ...NO_CONF_STATE, voters: [memberId] } };
     if (!plan.isRepeat) {
-      await this.#prepareSnapshot(outcome, receivedPath);
-      // As after --force-new-cluster, backups need a new timeline, and an eviction is void.
-      records.reset("history");
-      new EvictedData(disk, this.#options).unmark();
+      const totalBytes = disk.exists(plan.oldDataPath) ? 0 : memberDataBytes(disk, this.#options);
+      checkDiskSpace(disk, snap, "the recovery", totalBytes, /* reserved */ 0);
+      let copiedBytes = 0;
+      copyMemberData(disk, this.#options, plan.oldDataPath, (bytes) => {
+        copiedBytes += bytes;
+        onProgress?.(copiedBytes, totalBytes, "copying the old data");
+      });
     }
-    await this.#resetWal(outcome);
+    // The member ignores these two files until the WAL names them.
+    const receivedPath = `${snap}/${snapshotDbFileName(index)}`;
+    disk.rename(this.#scratchPath, receivedPath);
+    // The lock stays with the file, so that no member starts once it has become the database.
+    this.#locks.push(disk.open(receivedPath, { mode: "read" }));
+    this.#locks.at(-1)!.tryLock("exclusive");
+    // This also syncs the directory.
+    yield* finish((done) => writeSnapshot(disk, snap, snapshot, membership, done));
+    // As after --force-new-cluster, backups need a new timeline, and an eviction is void.
+    for (const record of [Records.timeline, Records.lastBackup]) records.remove(record);
+    new EvictedData(disk, this.#options).unmark();
+    const metadata = encodeMetadata({ nodeID: memberId, clusterID: clusterId });
+    const hardState = { term, vote: 0n, commit: index };
+    yield* runInSlices(
+      clock,
+      replaceWal(disk, wal, { metadata, hardState, snapshot, entries: [] }),
+    );
 
-    const attached = { clusterId: plan.clusterId, memberId: plan.self.id, lastIndex: index };
-    records.attach({ ...attached, durableIndex: () => index }, silentLogger);
+    records.reset("history");
+    records.attach(
+      { clusterId, memberId, lastIndex: index, durableIndex: () => index },
+      silentLogger,
+    );
     // No member has to be excluded, because the snapshot already has them as removed.
     recordForcedIncarnation(records, [], index);
-    if (disk.exists(receivedPath)) disk.rename(receivedPath, paths.database);
-    disk.syncDirectory(paths.snap);
-  }
-
-  /** Saves the old data, and writes the files that the member ignores until the WAL names them. */
-  async #prepareSnapshot(outcome: Outcome, receivedPath: string): Promise<void> {
-    const { disk } = this.#deps;
-    const { plan, index, term, membership } = outcome;
-    const paths = memberPaths(this.#options);
-    // Startup deletes files with this prefix.
-    const temporary = `${paths.snap}/db.tmp.recover`;
-    const database = this.#overlay.open(paths.database, { mode: "read" });
-    try {
-      disk.remove(temporary);
-      disk.remove(receivedPath);
-      const copyBytes = disk.exists(plan.oldDataPath) ? 0 : memberDataBytes(disk, this.#options);
-      const neededBytes = copyBytes + database.sizeBytes();
-      checkDiskSpace(disk, paths.snap, "the recovery", neededBytes, /* reserved */ 0);
-      copyMemberData(disk, this.#options, plan.oldDataPath);
-      copyBackup(disk, database, temporary, { skipHashCheck: true });
-      disk.rename(temporary, receivedPath);
-    } finally {
-      database.close();
-      removeQuietly(disk, temporary);
-    }
-    const snapshot = { index, term, confState: confStateOf(plan.self.id) };
-    // This also syncs the directory.
-    await toPromise(finish((done) => writeSnapshot(disk, paths.snap, snapshot, membership, done)));
-  }
-
-  /** A repeat only opens the WAL, which makes an earlier run's reset durable. */
-  async #resetWal({ plan, oldSnapshot, index, term }: Outcome): Promise<void> {
-    const { disk, clock } = this.#deps;
-    const directory = memberPaths(this.#options).wal;
-    const { wal } = Wal.open({ disk, clock, log: silentLogger, directory }, oldSnapshot);
-    try {
-      if (plan.isRepeat) return;
-      const snapshot = { index, term, confState: confStateOf(plan.self.id) };
-      const hardState = { term, vote: 0n, commit: index };
-      await toPromise(finish((done) => wal.resetToSnapshot(snapshot, hardState, done)));
-    } finally {
-      wal.close();
+    disk.rename(receivedPath, database);
+    disk.syncDirectory(snap);
+    // The copy has these files. Here, a later recovery could take them for the new history's.
+    for (const directory of [snap, wal]) {
+      for (const name of disk.list(directory)) {
+        const isOld =
+          /\.(snap|snap\.db|corrupted|broken)$/.test(name) && parseSnapName(name)?.term !== term;
+        if (isOld) disk.remove(`${directory}/${name}`);
+      }
+      disk.syncDirectory(directory);
     }
   }
 
   close(): void {
-    this.#overlay.closeOverlaidFiles();
-    this.#lock?.close();
+    // Without the locks, the files may be those of another recovery.
+    for (const suffix of this.#isLocked ? ["", "-snapshot"] : [])
+      removeQuietly(this.#deps.disk, this.#scratchPath + suffix);
+    for (const file of this.#locks) file.close();
   }
+}
+
+function hasOneVoter(members: V2Membership["members"]): boolean {
+  return members.filter(({ isLearner }) => !isLearner).length === 1;
 }
 
 function findDoubts(
@@ -292,12 +453,4 @@ function findDoubts(
     doubts.push("It was evicted, so the cluster has continued without it.");
   }
   return doubts;
-}
-
-function confStateOf(voter: bigint) {
-  return { voters: [voter], learners: [], votersOutgoing: [], learnersNext: [], autoLeave: false };
-}
-
-function rethrow(error: Error): never {
-  throw error;
 }

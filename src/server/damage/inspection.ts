@@ -208,7 +208,7 @@ export function readOwnRecord<Value>(
 }
 
 /** Decoding damaged data can throw anything. Only an I/O error says nothing about the data. */
-function unlessDamaged<Result>(read: () => Result): Result | undefined {
+export function unlessDamaged<Result>(read: () => Result): Result | undefined {
   try {
     return read();
   } catch (error) {

@@ -73,6 +73,7 @@ export interface RebuildDeps {
 export interface Rebuilt {
   /** The applied index of the result. */
   readonly index: number;
+  readonly revision: number;
   /**
    * True if the replay passed through the checksum that the damaged database had stored. False
    * proves nothing, because that checksum may be unreadable or from the middle of a compaction.
@@ -136,16 +137,26 @@ export function* rebuildDatabase(
     path,
   }: { readonly base: Base; readonly lastIndex: number; readonly path: string },
 ): Task<Rebuilt> {
-  const { disk, clock } = deps;
+  const { disk } = deps;
   disk.remove(path);
   const { pageCount = 0, pageSize = 0 } = inspection.database.commits[0]?.meta ?? {};
   checkDiskSpace(disk, dirname(path), "the rebuild", pageCount * pageSize, WAL_RESERVE_BYTES);
   if (base.kind === "backup") yield* fetchBackup(deps, inspection, base, path);
   else if (base.kind !== "empty") yield* copyCommit(disk, base.commit, path);
+  return yield* withBackend(deps, path, (backend) =>
+    replay(deps, inspection, { backend, path, lastIndex }),
+  );
+}
 
-  // The backend never calls back after a failed commit, so the replay races with its failure.
+/** Opens or creates a database for the duration of `use`, which must commit its changes. */
+export function* withBackend<Result>(
+  { disk, clock }: RebuildDeps,
+  path: string,
+  use: (backend: Backend) => Task<Result>,
+): Task<Result> {
+  // The backend never calls back after a failed commit, so the task races with its failure.
   let fail = (_: Error): void => {};
-  const failure = waitFor<Rebuilt>((resume) => {
+  const failure = waitFor<Result>((resume) => {
     fail = resume;
   });
   const options = { disk, clock, log: silentLogger, path, ...MANUAL_COMMITS };
@@ -155,15 +166,14 @@ export function* rebuildDatabase(
     backend.freeze();
     backend.close(resume);
   });
-  const replaying = replay(deps, inspection, { backend, path, lastIndex });
-  return yield* withCleanup(race([failure, replaying]), closing);
+  return yield* withCleanup(race([failure, use(backend)]), closing);
 }
 
-function* replay(
-  { disk, clock, random, settings, onReplayed }: RebuildDeps,
-  { wal, database }: Inspection,
-  { backend, path, lastIndex }: { backend: Backend; path: string; lastIndex: number },
-): Task<Rebuilt> {
+/** Loads the state for `applyOffline`. @throws CorruptionError */
+export function* loadOffline(
+  { clock, random, settings }: RebuildDeps,
+  backend: Backend,
+): Task<State> {
   // The saved key index does not know the compactions of the replay.
   backend.setCheckpointId(0);
   const loader = State.startLoading({
@@ -178,7 +188,16 @@ function* replay(
   });
   yield* runInSlices(clock, loader.load());
   backend.verifyRecordsChecksum(loader.recordsSum);
-  const { state } = loader;
+  return loader.state;
+}
+
+function* replay(
+  deps: RebuildDeps,
+  { wal, database }: Inspection,
+  { backend, path, lastIndex }: { backend: Backend; path: string; lastIndex: number },
+): Task<Rebuilt> {
+  const { disk, clock, onReplayed } = deps;
+  const state = yield* loadOffline(deps, backend);
   const commit = (): Task => waitFor((resume) => backend.commit(resume));
   const [damaged] = database.commits;
   const after = backend.appliedIndex;
@@ -202,7 +221,7 @@ function* replay(
   const [result] = readCommits(disk, path);
   const problem = result ? yield* runInSlices(clock, verifyCommit(disk, result)) : "it is empty";
   if (problem !== undefined) throw new Error(`the rebuilt database is corrupted: ${problem}`);
-  return { index: backend.appliedIndex, matchesChecksum };
+  return { index: backend.appliedIndex, revision: state.mvcc.currentRevision, matchesChecksum };
 }
 
 /** Copies a database file, and points both meta pages of the copy at one commit. */

@@ -213,7 +213,7 @@ test("the plan says that the member's data is disputed", async () => {
 
 test("a running member, an empty directory and a learner without data are rejected", async () => {
   const cluster = TestCluster.started({ size: 1 });
-  await assert.rejects(runRecover(cluster, 1, { dataDir: "/other" }), /has no WAL/);
+  await assert.rejects(runRecover(cluster, 1, { dataDir: "/other" }), /does not exist/);
   await assert.rejects(runRecover(cluster, 1), /stop the member first/);
   const joined = { memberId: 5n, clusterId: 6n, members: [] };
   cluster.start(2, { joined });
@@ -279,6 +279,37 @@ for (const walDir of [undefined, "/wal"]) {
   });
 }
 
+test("the salvage of a damaged member survives a crash at any file operation", async () => {
+  const cluster = TestCluster.started({ size: 1, options: { walSegmentBytes: 1 << 16 } });
+  cluster.checks.failsTest = false;
+  write(cluster, cluster.member(1), "k", "v");
+  cluster.stop(1);
+  const disk = cluster.diskOf(1);
+  const [segment] = disk.list("/data/member/wal").filter((name) => name.endsWith(".wal"));
+  for (const name of ["snap/db", `wal/${segment}`]) {
+    const file = disk.open(`/data/member/${name}`, { mode: "write" });
+    file.writeBlocking(new Uint8Array(8192), 0);
+    file.close();
+  }
+  const damaged = disk.image();
+  for (let call = 1, isDone = false; !isDone; call += scaled(7, 1)) {
+    disk.mount(damaged.afterCrash(disk.random, ["kept"]));
+    await runRecover(cluster, 1, { onPlanned: () => disk.losePowerAt(call) }).catch((error) => {
+      if (!disk.hasLostPower) throw error;
+    });
+    isDone = !disk.hasLostPower;
+    cluster.world.machine(1n).crash();
+    await runRecover(cluster, 1);
+    const member = startAlone(cluster, 1);
+    assert.deepEqual(
+      [member.status.revision, cluster.read(member, "k")],
+      [2 + BUMP, "v"],
+      `call ${call}`,
+    );
+    cluster.kill(1);
+  }
+});
+
 test("the probe finds a quorum, or enough voters for one", () => {
   const cluster = TestCluster.started({ size: 3 });
   addStandby(cluster, 4);
@@ -287,7 +318,13 @@ test("the probe finds a quorum, or enough voters for one", () => {
   const obstacleFor = (at: number): string => {
     const self = records.find(({ name }) => name === `m${at}`)!;
     const others = records.filter((other) => other !== self);
-    const old = { clusterId, self, others, isOnlyVoter: false };
+    const old = {
+      clusterId,
+      self,
+      others,
+      isNeedless: false,
+      diagnosis: { action: "start" } as const,
+    };
     const network =
       cluster.world.network.networkOf(9n) ?? cluster.world.machine(9n).start().network;
     return findObstacle(old, runTask(probeMembers(network, old), cluster.world)) ?? "none";

@@ -5,6 +5,7 @@
 import { setImmediate } from "node:timers/promises";
 import { Job } from "../../../src/base/job.ts";
 import { silentLogger } from "../../../src/base/log.ts";
+import { toPromise } from "../../../src/io/task.ts";
 import { boot } from "../../../src/server/bootstrap/boot.ts";
 import { forceNewCluster } from "../../../src/server/bootstrap/force-new-cluster.ts";
 import { Recovery } from "../../../src/server/bootstrap/recover.ts";
@@ -44,8 +45,8 @@ export async function checkQuorumRecovery(cluster: SimCluster): Promise<void> {
     // The operator may have tried etcd's procedure first.
     if (random.oneIn(2))
       await runUntilSettled(world, forceNewCluster({ ...io, log: silentLogger, options }));
-    await runUntilSettled(world, recovery.plan());
-    await runUntilSettled(world, recovery.run());
+    await runUntilSettled(world, toPromise(recovery.plan()));
+    await runUntilSettled(world, toPromise(recovery.run()));
   } catch (error) {
     throw new Violation(RULE, `m${number}: ${(error as Error).stack}`);
   } finally {

@@ -1,0 +1,197 @@
+// What the WAL says about the records of a damaged database.
+//
+// Entries have checksums but no revisions, and records have revisions but no checksums. A record
+// whose key and value occur in exactly one entry is an "anchor", which ties an index to a revision.
+// An entry creates at most one revision, so the anchors bound the revision of every other entry.
+
+import { crc32 } from "node:zlib";
+import type { Steps } from "../../base/job.ts";
+import type { WalEntry } from "../../storage/wal/record.ts";
+import { reachFrom, type WalScan } from "../../storage/wal/scan.ts";
+import { EntryType } from "../../wire/generated/messages/raft.ts";
+import {
+  decodeInternalRaftRequest,
+  type InternalRaftRequest,
+} from "../../wire/generated/messages/raft-internal.ts";
+import type { RequestOp } from "../../wire/generated/messages/rpc-txn.ts";
+import { unlessDamaged } from "../damage/inspection.ts";
+import { IMPLAUSIBLE_REVISION, partitionPoint, type RevisionRange } from "./report.ts";
+
+/** Stands for the value of a put with `ignore_value`. */
+const KEPT_VALUE = Buffer.from("\0the previous value\0");
+
+interface LoggedPut {
+  /** The last entry with this key and value. */
+  readonly index: number;
+  readonly isUnique: boolean;
+  /** True if the entry cannot have written anything else. */
+  readonly isOnlyWrite: boolean;
+}
+
+/** Returns undefined for a membership change, and for etcd 3.5's v2 requests. */
+export function requestOf({ type, data }: WalEntry): InternalRaftRequest | undefined {
+  if (type !== EntryType.EntryNormal) return undefined;
+  return unlessDamaged(() => decodeInternalRaftRequest(data));
+}
+
+export function operationOf({ put, deleteRange, txn }: InternalRaftRequest): RequestOp {
+  return {
+    requestPut: put,
+    requestDeleteRange: deleteRange,
+    requestTxn: txn,
+    requestRange: undefined,
+  };
+}
+
+/** Returns the puts and deletes in all branches. */
+export function possibleWrites(op: RequestOp): RequestOp[] {
+  const { requestTxn: txn } = op;
+  if (txn !== undefined) return [...txn.success, ...txn.failure].flatMap(possibleWrites);
+  return op.requestPut || op.requestDeleteRange ? [op] : [];
+}
+
+export class LogEvidence {
+  /** The TTLs in seconds of the leases that the WAL grants and does not revoke. */
+  readonly leaseTtls: Map<bigint, number> = new Map();
+  /** The revisions of the compaction requests. */
+  readonly compactions: number[] = [];
+  /** The entries before this one needed no user. */
+  authEnableIndex = 0;
+  /** True if the last requests look as if authentication was enabled. */
+  suggestsAuth = false;
+  readonly #wal: WalScan;
+  /** A hash table with linear probing. A cell is a fingerprint and a packed `LoggedPut`. */
+  #cells = new Float64Array(64);
+  #putCount = 0;
+  /** The anchors, in ascending order. */
+  #indexes: number[] = [];
+  #revisions: number[] = [];
+
+  constructor(wal: WalScan) {
+    this.#wal = wal;
+  }
+
+  *read(entries: Iterable<WalEntry>): Steps {
+    for (const entry of entries) {
+      yield 1;
+      const request = requestOf(entry);
+      if (request === undefined) continue;
+      const writes = possibleWrites(operationOf(request));
+      for (const { requestPut: put } of writes) {
+        if (put === undefined) continue;
+        const fingerprint = fingerprintOf(put.key, put.ignoreValue ? KEPT_VALUE : put.value);
+        this.#addPut(fingerprint, entry.index, writes.length === 1);
+      }
+      const { leaseGrant, leaseRevoke, compaction, authEnable, authDisable, header } = request;
+      if (leaseGrant) this.leaseTtls.set(leaseGrant.id, leaseGrant.ttl);
+      if (leaseRevoke) this.leaseTtls.delete(leaseRevoke.id);
+      if (compaction && compaction.revision < IMPLAUSIBLE_REVISION)
+        this.compactions.push(compaction.revision);
+      if (authEnable && !this.suggestsAuth) this.authEnableIndex = entry.index;
+      // A certificate's name is logged even without authentication, but then with revision 1.
+      this.suggestsAuth ||= authEnable !== undefined || (header?.authRevision ?? 0) > 1;
+      if (authDisable) this.suggestsAuth = false;
+    }
+  }
+
+  findPut(key: Uint8Array, value: Uint8Array): LoggedPut | undefined {
+    const packed = this.#cells[this.#cellOf(fingerprintOf(key, value)) + 1]!;
+    if (packed === 0) return undefined;
+    return {
+      index: Math.floor(packed / 4),
+      isUnique: packed % 4 >= 2,
+      isOnlyWrite: packed % 2 === 1,
+    };
+  }
+
+  hasPutWithoutValue(key: Uint8Array): boolean {
+    return this.findPut(key, KEPT_VALUE) !== undefined;
+  }
+
+  /** Candidates must be added in revision order, and be followed by `selectAnchors`. */
+  addAnchor(index: number, revision: number): void {
+    if (this.#revisions.at(-1) === revision) return;
+    this.#indexes.push(index);
+    this.#revisions.push(revision);
+  }
+
+  /**
+   * A record can match a request that merely repeated it. True anchors agree with each other, in
+   * that `index - revision` never decreases, so we keep the longest such subsequence.
+   */
+  selectAnchors(): void {
+    const [indexes, revisions] = [this.#indexes, this.#revisions];
+    const offsetAt = (at: number): number => indexes[at]! - revisions[at]!;
+    const tails: number[] = [];
+    const previous = new Int32Array(indexes.length);
+    for (let at = 0; at < indexes.length; at++) {
+      const length = partitionPoint(tails.length, (n) => offsetAt(tails[n]!) <= offsetAt(at));
+      previous[at] = tails[length - 1] ?? -1;
+      tails[length] = at;
+    }
+    for (let n = tails.length - 1; n > 0; n--) tails[n - 1] = previous[tails[n]!]!;
+    this.#indexes = tails.map((at) => indexes[at]!);
+    this.#revisions = tails.map((at) => revisions[at]!);
+  }
+
+  get lastAnchorIndex(): number {
+    return this.#indexes.at(-1) ?? 0;
+  }
+
+  hasAnchorBefore(revision: number): boolean {
+    return (this.#revisions[0] ?? Infinity) < revision;
+  }
+
+  /** Returns the revisions that an entry can have created, which may be none. */
+  revisionsOf(index: number): RevisionRange {
+    const [indexes, revisions] = [this.#indexes, this.#revisions];
+    const next = partitionPoint(indexes.length, (at) => indexes[at]! < index);
+    if (indexes[next] === index) return { from: revisions[next]!, to: revisions[next]! };
+    const projected = (at: number): number => revisions[at]! + index - indexes[at]!;
+    let [from, to] = next > 0 ? [revisions[next - 1]! + 1, projected(next - 1)] : [2, Infinity];
+    if (next < indexes.length) {
+      from = Math.max(from, projected(next));
+      to = Math.min(to, revisions[next]! - 1);
+    }
+    return { from, to };
+  }
+
+  /** Reports whether the WAL certainly has the entries that created these revisions. */
+  covers(from: number, to: number): boolean {
+    const revisions = this.#revisions;
+    const first =
+      this.#indexes[partitionPoint(revisions.length, (at) => revisions[at]! <= from) - 1];
+    const last = this.#indexes[partitionPoint(revisions.length, (at) => revisions[at]! < to)];
+    return first !== undefined && last !== undefined && reachFrom(this.#wal, first) >= last;
+  }
+
+  #addPut(fingerprint: number, index: number, isOnlyWrite: boolean): void {
+    const at = this.#cellOf(fingerprint);
+    const isNew = this.#cells[at] === 0;
+    this.#cells[at] = fingerprint;
+    this.#cells[at + 1] = 4 * index + (isNew ? 2 + Number(isOnlyWrite) : 0);
+    if (!isNew || ++this.#putCount < 0.4 * this.#cells.length) return;
+    const old = this.#cells;
+    this.#cells = new Float64Array(2 * old.length);
+    for (let from = 0; from < old.length; from += 2) {
+      if (old[from] !== 0) this.#cells.set(old.subarray(from, from + 2), this.#cellOf(old[from]!));
+    }
+  }
+
+  #cellOf(fingerprint: number): number {
+    const cells = this.#cells;
+    let at = (2 * fingerprint) % cells.length;
+    while (cells[at] !== 0 && cells[at] !== fingerprint) at = (at + 2) % cells.length;
+    return at;
+  }
+}
+
+/** Returns 52 bits, and never 0. */
+function fingerprintOf(key: Uint8Array, value: Uint8Array): number {
+  const keyCrc = crc32(key);
+  return (
+    1 +
+    ((keyCrc + value.length) & 0xfffff) * 2 ** 32 +
+    (value.length > 0 ? crc32(value, keyCrc) : keyCrc)
+  );
+}

@@ -1,0 +1,276 @@
+// Finds what is left of a database by looking at every page, as SQLite's `.recover` does.
+//
+// Two facts make this work without an intact tree. A page's header contains its own ID, so it can
+// be told from the middle of a value. And a record never changes, so every copy of it is correct,
+// even one in a page that was freed long ago. What a freed page cannot show is whether compaction
+// has deleted the record since. The surviving branch and root pages are the evidence for that.
+//
+// The scan keeps about 100 bytes per leaf. leaf-merge.ts reads the records.
+
+import { STEP_US, type Steps } from "../../base/job.ts";
+import type { File } from "../../io/io.ts";
+import { readValidMetas } from "../../storage/bolt/meta.ts";
+import {
+  DEFAULT_PAGE_SIZE,
+  headerProblem,
+  PAGE_HEADER_BYTES,
+  type Page,
+  parsePage,
+  readHeader,
+  viewOf,
+} from "../../storage/bolt/page.ts";
+import { Bucket, hasRevisionShape, readRevision } from "../../storage/schema.ts";
+import { unlessDamaged } from "../damage/inspection.ts";
+import { IMPLAUSIBLE_REVISION } from "./report.ts";
+import { isRootPage, type Root, readRoot } from "./roots.ts";
+
+/** bbolt uses the host's page size. */
+const PAGE_SIZES = [DEFAULT_PAGE_SIZE, 16_384, 65_536];
+
+export interface Revision {
+  readonly main: number;
+  readonly sub: number;
+}
+
+export function compareRevisions(a: Revision, b: Revision): number {
+  return a.main - b.main || a.sub - b.sub;
+}
+
+/** A leaf of the key bucket. Its revision is that of its first record. */
+export interface Leaf extends Revision {
+  readonly file: PageFile;
+  /** A page ID, an inline bucket's page, or undefined for a span that is known to be empty. */
+  readonly page: number | Page | undefined;
+  readonly lastMain: number;
+  /** Where the next leaf began, if a branch page says so. */
+  end: Revision | undefined;
+  /**
+   *   current   reachable from the newest root
+   *   recent    reachable from a branch that was written after the compacted revision
+   *   free      of any age
+   */
+  standing: "current" | "recent" | "free";
+}
+
+interface Branch extends Revision {
+  /** Each child's ID and first revision. */
+  readonly children: readonly (Revision & { readonly id: number })[];
+  end: Revision | undefined;
+}
+
+export interface PageScan {
+  /** Newest first. */
+  readonly roots: readonly Root[];
+  readonly isWellFormed: boolean;
+  readonly leaves: readonly Leaf[];
+  /** The last revision in the newest root's tree, or undefined if that leaf is lost. */
+  readonly treeRevision: number | undefined;
+}
+
+export class PageFile {
+  readonly pageSize: number;
+  readonly pageCount: number;
+  readonly #file: File;
+  readonly #header = new Uint8Array(PAGE_HEADER_BYTES);
+
+  constructor(file: File) {
+    this.#file = file;
+    const fits = (size: number): boolean =>
+      Array.from({ length: 256 }, (_, at) => at + 2).some((id) => this.#lengthOf(id, size) > 0);
+    this.pageSize = readValidMetas(file)[0]?.pageSize ?? PAGE_SIZES.find(fits) ?? DEFAULT_PAGE_SIZE;
+    this.pageCount = Math.floor(file.sizeBytes() / this.pageSize);
+  }
+
+  /** Returns undefined unless a well-formed branch or leaf begins there. */
+  read(id: number): Page | undefined {
+    if (id < 2 || id >= this.pageCount) return undefined;
+    const count = Math.min(this.#lengthOf(id, this.pageSize), this.pageCount - id);
+    // The page count may be garbage, so read only as much as the elements turn out to need.
+    for (let wanted = 1; count > 0; wanted *= 4) {
+      const bytes = new Uint8Array(Math.min(4 * wanted, count) * this.pageSize);
+      this.#file.read(bytes, id * this.pageSize);
+      const page = unlessDamaged(() => parsePage(bytes, viewOf(bytes), 0, bytes.length, id));
+      if (page !== undefined || 4 * wanted >= count || bytes.length >= 2 ** 28) return page;
+    }
+    return undefined;
+  }
+
+  /** Returns the number of pages of the node at `id`, or 0 if there is no header. */
+  #lengthOf(id: number, pageSize: number): number {
+    if (this.#file.read(this.#header, id * pageSize) < PAGE_HEADER_BYTES) return 0;
+    const header = readHeader(viewOf(this.#header), 0);
+    return headerProblem(header, id) === null ? 1 + header.overflow : 0;
+  }
+}
+
+/** Returns undefined if the element's key is not a revision. */
+export function revisionAt(page: Page, at: number): Revision | undefined {
+  const start = page.keyStart(at);
+  if (!hasRevisionShape(page.bytes, start, page.keySize(at))) return undefined;
+  const revision = unlessDamaged(() => readRevision(page.bytes, start));
+  const isPlausible =
+    revision && revision.main > 0 && revision.main < IMPLAUSIBLE_REVISION && revision.sub < 2 ** 31;
+  return isPlausible ? revision : undefined;
+}
+
+/** `isWellFormed` is true if the newest commit has passed the structural check. */
+export function* scanPages(
+  source: File,
+  isWellFormed: boolean,
+  onProgress: (done: number, total: number) => void,
+): Steps<PageScan> {
+  const file = new PageFile(source);
+  const forest = new Forest();
+  const committed = readValidMetas(source).map(({ root }) => root);
+  const roots: Root[] = [];
+  for (let id = 2; id < file.pageCount; id++) {
+    const page = file.read(id);
+    if (page !== undefined && isRootPage(page)) roots.push(readRoot(file, page));
+    else if (page !== undefined) forest.add(file, page);
+    if (id % 256 !== 0) continue;
+    onProgress(id, file.pageCount);
+    yield STEP_US;
+  }
+  // A crash leaves the root of an unfinished commit, which is no reason to ignore an intact one.
+  const isIntact = ({ id, index }: Root): number =>
+    Number(isWellFormed && index > 0 && id === committed[0]);
+  const rank = ({ id }: Root): number => committed.toReversed().indexOf(id);
+  roots.sort(
+    (a, b) =>
+      isIntact(b) - isIntact(a) ||
+      b.index - a.index ||
+      rank(b) - rank(a) ||
+      b.buckets.size - a.buckets.size,
+  );
+  // The check also passes if the meta page points at a leaf that is no root.
+  const hasIntactRoot = roots.some((root) => isIntact(root) === 1);
+  return { roots, ...forest.classify(file, roots, hasIntactRoot) };
+}
+
+/** The pages of all versions of the key bucket's tree. */
+class Forest {
+  /** By page ID, which is 0 for the newest root's inline bucket. */
+  readonly #leaves = new Map<number, Leaf>();
+  readonly #branches = new Map<number, Branch>();
+
+  add(file: PageFile, page: Page): void {
+    const revisions = Array.from({ length: page.count }, (_, at) => revisionAt(page, at));
+    const valid = revisions.filter((revision) => revision !== undefined);
+    if (valid.length === 0) return;
+    const { main, sub } = valid.reduce((a, b) => (compareRevisions(a, b) <= 0 ? a : b));
+    const { id } = page;
+    if (page.isLeaf) {
+      const lastMain = valid.at(-1)!.main;
+      this.#leaves.set(id, {
+        main,
+        sub,
+        file,
+        page: id || page,
+        lastMain,
+        end: undefined,
+        standing: "free",
+      });
+    } else if (valid.length === page.count && isAscending(valid)) {
+      const children = valid.map((key, at) => ({
+        main: key.main,
+        sub: key.sub,
+        id: page.child(at),
+      }));
+      this.#branches.set(id, { main, sub, children, end: undefined });
+    }
+  }
+
+  classify(file: PageFile, roots: readonly Root[], isWellFormed: boolean): Omit<PageScan, "roots"> {
+    const [newest] = roots;
+    const compacted = newest?.compactRevision ?? 0;
+    const bucket = newest?.buckets.get(Bucket.key);
+    if (bucket?.inline !== undefined) this.add(file, bucket.inline);
+    const branches = [...this.#branches.values()];
+    for (const { children } of branches) {
+      for (let at = 1; at < children.length; at++) this.#extend(children[at - 1]!, children[at]!);
+    }
+    this.#mark(
+      branches.filter(({ children }) => children.at(-1)!.main > compacted),
+      "recent",
+    );
+    const top = this.#nodeAt(bucket?.root);
+    this.#mark([top], "current");
+
+    const leaves = [...this.#leaves.values()];
+    let last = top;
+    // Revisions increase along the right edge, except in a cycle of single children.
+    for (let depth = 0; last !== undefined && "children" in last; depth++) {
+      last = depth < 64 ? this.#childOf(last.children.at(-1)!) : undefined;
+    }
+    const afterCompacted = { main: compacted + 1, sub: 0 };
+    const hasLater = (revision: number): boolean =>
+      leaves.some(({ lastMain }) => lastMain > revision);
+    const isEmpty = top === undefined && isWellFormed && !hasLater(compacted);
+    const endsEarly = last === undefined || (last.lastMain < compacted && hasLater(last.lastMain));
+    if (
+      isEmpty ||
+      (top !== undefined && this.#isWholeTree(top, compacted, isWellFormed && !endsEarly))
+    ) {
+      const end = top ?? afterCompacted;
+      leaves.push({
+        main: 0,
+        sub: 0,
+        file,
+        page: undefined,
+        lastMain: 0,
+        end,
+        standing: "current",
+      });
+      if (isWellFormed && last !== undefined) last.end = afterCompacted;
+    }
+    return { leaves, isWellFormed, treeRevision: isEmpty ? 1 : last?.lastMain };
+  }
+
+  /**
+   * An outdated root can point at a page that has been reused for a part of the tree. The file then
+   * looks intact, but most of its keys are gone (etcd #19584).
+   */
+  #isWholeTree(top: Leaf | Branch, compacted: number, looksIntact: boolean): boolean {
+    if (top.main > Math.max(1, compacted) + 1) return false;
+    for (const { children } of this.#branches.values()) {
+      if (children.length > 1 && compareRevisions(children.at(-1)!, top) === 0) return false;
+    }
+    // An intact file also has earlier leaves, if its oldest keys were deleted long ago.
+    const earlier = [...this.#leaves.values()].filter((leaf) => leaf.lastMain < top.main);
+    if (looksIntact) return earlier.every(({ standing }) => standing === "free");
+    return "children" in top && earlier.every(({ end }) => end === undefined);
+  }
+
+  #nodeAt(id = -1): Leaf | Branch | undefined {
+    return this.#leaves.get(id) ?? this.#branches.get(id);
+  }
+
+  /** A page that begins with another revision is not the one that the branch was written for. */
+  #childOf(link: Branch["children"][number]): Leaf | Branch | undefined {
+    const node = this.#nodeAt(link.id);
+    return node !== undefined && compareRevisions(node, link) === 0 ? node : undefined;
+  }
+
+  /** Records that nothing was between a subtree and `end`. */
+  #extend(link: Branch["children"][number], end: Revision): void {
+    let node = this.#childOf(link);
+    while (node !== undefined && (node.end === undefined || compareRevisions(node.end, end) < 0)) {
+      node.end = end;
+      node = "children" in node ? this.#childOf(node.children.at(-1)!) : undefined;
+    }
+  }
+
+  #mark(tops: readonly (Leaf | Branch | undefined)[], standing: Leaf["standing"]): void {
+    // The iteration also visits what is added meanwhile.
+    const nodes = new Set(tops);
+    for (const node of nodes) {
+      if (node === undefined) continue;
+      if ("children" in node) for (const link of node.children) nodes.add(this.#childOf(link));
+      else node.standing = standing;
+    }
+  }
+}
+
+function isAscending(revisions: readonly Revision[]): boolean {
+  return revisions.every((one, at) => at === 0 || compareRevisions(revisions[at - 1]!, one) < 0);
+}

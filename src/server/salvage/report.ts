@@ -1,0 +1,101 @@
+// What a salvage can say about its result.
+
+/** No cluster gets this far, so a higher revision is garbage. It leaves room for the bump. */
+export const IMPLAUSIBLE_REVISION: number = 2 ** 50;
+/** If more keys than this are in doubt, the report casts doubt on all revisions instead. */
+const MAX_LISTED_KEYS = 100_000;
+
+/** Both ends are inclusive. `to` may be Infinity. */
+export interface RevisionRange {
+  readonly from: number;
+  readonly to: number;
+}
+
+/** In descending order of severity. */
+export const KEY_DOUBTS = {
+  corrupted: "may be corrupted (the value is partly zeroed, or the WAL contradicts it)",
+  resurrected: "may be resurrected (the record may come from an outdated page)",
+  missing: "may be missing (deleted by a request that could not be confirmed)",
+  stale: "may be stale (the last write could not be confirmed)",
+  lease: "may expire at the wrong time (the lease was lost, and is granted again)",
+  unverified: "could not be verified (the value spans pages and has no checksum)",
+} as const;
+export type KeyDoubt = keyof typeof KEY_DOUBTS;
+
+export interface SalvageReport {
+  /**
+   *   exact        checksums prove that this is the state after entry `index`, and nothing in the
+   *                files points to a later entry
+   *   unverified   likewise, but it rests on a database that etcd wrote without checksums
+   *   inexact      a key may be wrong if it is in `keys`, or was changed in one of the `gaps`
+   */
+  readonly verdict: "exact" | "unverified" | "inexact";
+  readonly index: number;
+  /** What the result was built from, in order. */
+  readonly sources: readonly string[];
+  /** The keys are latin1 strings. */
+  readonly keys: ReadonlyMap<string, KeyDoubt>;
+  readonly gaps: readonly RevisionRange[];
+  /** Sentences about everything else, such as users and leases. */
+  readonly notes: readonly string[];
+}
+
+/** A set of revisions. */
+export class RevisionSet {
+  /** Ascending and disjoint. */
+  readonly ranges: RevisionRange[] = [];
+
+  /** `to` must not be before the start of an earlier range. An empty range is ignored. */
+  add(from: number, to: number): void {
+    if (from > to) return;
+    let merged = { from, to };
+    while ((this.ranges.at(-1)?.to ?? -Infinity) + 1 >= from) {
+      const last = this.ranges.pop()!;
+      merged = { from: Math.min(from, last.from), to: Math.max(merged.to, last.to) };
+    }
+    this.ranges.push(merged);
+  }
+
+  overlaps(from: number, to: number = from): boolean {
+    const { ranges } = this;
+    const range = ranges[partitionPoint(ranges.length, (at) => ranges[at]!.to < from)];
+    return from <= to && range !== undefined && range.from <= to;
+  }
+}
+
+/** Binary search: returns the first position for which `isBefore` is false, or `length`. */
+export function partitionPoint(length: number, isBefore: (at: number) => boolean): number {
+  let [low, high] = [0, length];
+  while (low < high) {
+    const middle = (low + high) >>> 1;
+    if (isBefore(middle)) low = middle + 1;
+    else high = middle;
+  }
+  return low;
+}
+
+/** Collects the parts of a report. */
+export class Doubts {
+  readonly keys: Map<string, KeyDoubt> = new Map();
+  readonly gaps: RevisionSet = new RevisionSet();
+  readonly notes: string[] = [];
+  /** The kinds of doubt for which `keys` had no room. */
+  readonly unlisted: Set<KeyDoubt> = new Set();
+
+  addKey(key: string, doubt: KeyDoubt): void {
+    if (this.keys.size < MAX_LISTED_KEYS || this.keys.has(key)) this.keys.set(key, doubt);
+    else this.unlisted.add(doubt);
+  }
+
+  /** The mere lack of a checksum is no sign of a loss. */
+  get hasSignOfLoss(): boolean {
+    const hasKey = [...this.keys.values(), ...this.unlisted].some((kind) => kind !== "unverified");
+    return hasKey || this.gaps.ranges.length > 0 || this.notes.length > 0;
+  }
+
+  clear(): void {
+    this.keys.clear();
+    this.unlisted.clear();
+    this.gaps.ranges.length = this.notes.length = 0;
+  }
+}
