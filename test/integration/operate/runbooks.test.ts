@@ -19,6 +19,8 @@ test("quorum-loss ends with three voters and a configuration that restore can us
   await hosts.run("n1", "etcdctl put kept 1");
   await hosts.run("n2", LOSE_DISK);
   await hosts.run("n3", "systemctl kill etcd");
+  await hosts.diagnose("member-does-not-start");
+  await hosts.run("n1", "truncate -s 8K /var/lib/etcd/default/member/snap/db");
   await hosts.runRunbook("quorum-loss");
   const members = await hosts.run("n1", "etcdctl member list");
   assert.equal(members.match(/started, n\d, .*, false\n/g)?.length, 3, members);
