@@ -102,6 +102,7 @@ const JOBS: readonly Job[] = [
   { name: "outages", command: `${E2E} outages 10` },
   { name: "churn", command: `${E2E} churn` },
   { name: "corruption", command: `${E2E} corruption 20` },
+  { name: "power-cuts", command: `${E2E} power-cuts` },
   { name: "continuous-backup", command: `${E2E} continuous-backup`, needs: { age: "age" } },
   {
     name: "object-stores",

@@ -1,0 +1,123 @@
+// `etcdutl recover` on the damaged files of a member whose WAL no longer begins at index 1.
+// e2e/power-cuts.ts adds etcd's files, and many more cases.
+
+import assert from "node:assert/strict";
+import { join } from "node:path";
+import { test } from "node:test";
+import { MemoryDisk } from "../../../src/io/memory-disk.ts";
+import { openDatabase } from "../../../src/storage/backup/backup.ts";
+import { encodeMetaPage } from "../../../src/storage/bolt/meta.ts";
+import { SimRandom } from "../../simulation/sim-random.ts";
+import type { Image } from "../../support/damage/images.ts";
+import { fuzzOnce, recoverImage } from "../../support/damage/offline.ts";
+import { Writer } from "../../support/damage/writer.ts";
+import { OUR_ETCD } from "../../support/member-process.ts";
+import { scaled } from "../../support/scale.ts";
+import { SEED } from "../../support/seed.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
+
+const dataDir = join(temporaryDirectory("salvage"), "writer");
+const writer = await Writer.start({
+  program: OUR_ETCD,
+  dataDir,
+  random: new SimRandom(1),
+  keyCount: 200,
+  isAged: true,
+});
+const durable = writer.revision;
+const older = await writer.image();
+await writer.work(60);
+const intact = await writer.finalImage();
+const { found: expected } = await recoverImage(intact);
+const segments = [...intact.keys()].filter((name) => name.endsWith(".wal"));
+const isLogged = (value: string): boolean =>
+  segments.some((name) => intact.get(name)!.includes(value));
+const samples = [...expected].filter(([, value]) => value.length > 100 && value.length < 1000);
+const [coldKey, coldValue] = samples.findLast(([, value]) => !isLogged(value))!;
+const [hotKey, hotValue] = samples.filter(([, value]) => isLogged(value))[20]!;
+
+function withDatabase(change: (bytes: Buffer) => unknown): Image {
+  const bytes = Buffer.from(intact.get("snap/db")!);
+  change(bytes);
+  return new Map(intact).set("snap/db", bytes);
+}
+
+/** Damages every copy of a value, including those in free pages. */
+function withDamaged(value: string, how: "bit" | "page"): Image {
+  return withDatabase((bytes) => {
+    for (let at = bytes.indexOf(value); at >= 0; at = bytes.indexOf(value)) {
+      if (how === "bit") bytes[at + 50]! ^= 1;
+      else bytes.subarray(at - (at % 4096)).fill(0, 0, 4096);
+    }
+  });
+}
+
+function fileOf(bytes: Buffer) {
+  const file = new MemoryDisk().open("/file", { mode: "create" });
+  file.writeBlocking(bytes, 0);
+  return file;
+}
+
+test("without meta pages, the stored checksum proves that the scan is exact", async () => {
+  const { report, found } = await recoverImage(withDatabase((bytes) => bytes.fill(0, 0, 8192)));
+  assert.deepEqual([report.verdict, writer.wrongKeys(found, writer.revision)], ["exact", []]);
+});
+
+for (const how of ["bit", "page"] as const) {
+  test(`the WAL restores a value with a damaged ${how}`, async () => {
+    const { found } = await recoverImage(withDamaged(hotValue, how));
+    assert.equal(found.get(hotKey), hotValue);
+    assert.deepEqual(writer.wrongKeys(found, writer.revision), []);
+  });
+
+  test(`an old value with a damaged ${how} is reported, or taken from a snapshot`, async () => {
+    const image = withDamaged(coldValue, how);
+    const { report, found } = await recoverImage(image);
+    assert.notEqual(found.get(coldKey), coldValue);
+    found.delete(coldKey);
+    assert.deepEqual(
+      [report.verdict, writer.unreportedKeys(found, writer.revision, report)],
+      ["inexact", []],
+    );
+    const filled = await recoverImage(image, { snapshot: fileOf(older.get("snap/db")!) });
+    assert.deepEqual([filled.report.verdict, filled.found], ["exact", expected]);
+  });
+}
+
+test("a well-formed tree without checksums that has lost most keys is not believed", async () => {
+  const image = withDatabase((bytes) => {
+    const { view } = openDatabase(fileOf(bytes)).db;
+    const top = view.bucket("key")!.rootPage();
+    const header = Buffer.from("key".padEnd(11, "\0"));
+    header.writeUInt32LE(top.id, 3);
+    for (let at = bytes.indexOf(header); at >= 0; at = bytes.indexOf(header))
+      bytes.writeUInt32LE(top.child(top.count - 1), at + 3);
+    for (const page of [0, 1])
+      bytes.set(encodeMetaPage({ ...view.meta, sequence: 0 }, page), page * 4096);
+  });
+  assert.deepEqual((await recoverImage(image)).found, expected);
+});
+
+test("without a WAL, all keys return, but the end is open", async () => {
+  const image = new Map([...intact].filter(([name]) => !segments.includes(name)));
+  const { report, found, self } = await recoverImage(image);
+  assert.deepEqual(
+    [found, self.name, report.gaps],
+    [expected, "m1", [{ from: writer.revision + 1, to: Infinity }]],
+  );
+});
+
+test("without a database, the WAL's keys return, but not silently without users", async () => {
+  const image = withDatabase((bytes) => bytes.fill(0));
+  await assert.rejects(recoverImage(image), /root user is lost/);
+  const { report, found } = await recoverImage(image, { disablesAuth: true });
+  const logged = samples.filter(([, value]) => isLogged(value));
+  assert.ok(logged.filter(([key, value]) => found.get(key) === value).length > 0.8 * logged.length);
+  assert.deepEqual(report.gaps, [{ from: 2, to: Infinity }]);
+});
+
+test("fuzzed directories neither crash doctor and recover, nor pass for exact", async () => {
+  const random = new SimRandom(SEED);
+  for (let run = 0; run < scaled(12, 500); run++)
+    await fuzzOnce(writer, [older, intact], durable, random);
+});

@@ -1,0 +1,89 @@
+// Runs `etcdutl doctor` and `recover` on an image, in this process and in memory.
+
+import assert from "node:assert/strict";
+import { latin1 } from "../../../src/base/latin1.ts";
+import { runEtcdutl } from "../../../src/cmd/etcdutl/root.ts";
+import { MemoryDisk } from "../../../src/io/memory-disk.ts";
+import { NodeClock } from "../../../src/io/node-clock.ts";
+import { toPromise } from "../../../src/io/task.ts";
+import {
+  Recovery,
+  type RecoveryOptions,
+  type RecoveryPlan,
+} from "../../../src/server/bootstrap/recover.ts";
+import { FileRecords } from "../../../src/state/mvcc/file-records.ts";
+import { openDatabase } from "../../../src/storage/backup/backup.ts";
+import { decodeKeyValue } from "../../../src/wire/generated/messages/kv.ts";
+import { SimRandom } from "../../simulation/sim-random.ts";
+import { MemoryConsole } from "../fake-etcdctl.ts";
+import { within } from "../until.ts";
+import { cutPower, type Image, mutate, writeImage } from "./images.ts";
+import type { Writer } from "./writer.ts";
+
+/** Returns the plan and the recovered keys. Fails unless `doctor` finds the result healthy. */
+export async function recoverImage(
+  image: Image,
+  options: Partial<RecoveryOptions> = {},
+): Promise<RecoveryPlan & { found: Map<string, string> }> {
+  const deps = { disk: new MemoryDisk(), clock: new NodeClock(), random: new SimRandom(1) };
+  const doctor = async (): Promise<string> => {
+    const console = new MemoryConsole();
+    await runEtcdutl(["doctor", "/d"], { ...deps, console });
+    return console.output.toString() + console.errors;
+  };
+  writeImage(deps.disk, "/d", image);
+  assert.match(await doctor(), /^\/d: (healthy|FAILED)/m);
+  const recovery = new Recovery(deps, {
+    dataDir: "/d",
+    walDir: undefined,
+    bumpRevision: 1000,
+    ...options,
+  });
+  const plan = await toPromise(recovery.plan());
+  await toPromise(recovery.run());
+  recovery.close();
+  assert.match(await doctor(), /^\/d: healthy/m);
+  const found = new Map<string, string>();
+  const store = openDatabase(deps.disk.open("/d/member/snap/db", { mode: "read" }));
+  new FileRecords(store).scanRecords(1, 0, (_main, _sub, isTombstone, bytes, start, end) => {
+    const { key, value } = decodeKeyValue(bytes, start, end);
+    if (isTombstone) found.delete(latin1(key));
+    else if (key.length > 0) found.set(latin1(key), latin1(value));
+    return true;
+  });
+  return { ...plan, found };
+}
+
+/**
+ * Recovers the last image after a power cut or random damage, and returns the outcome.
+ * `durable` is the revision of the first image.
+ */
+export async function fuzzOnce(
+  writer: Writer,
+  images: readonly Image[],
+  durable: number,
+  random: SimRandom,
+  onImage?: (image: Image) => void,
+): Promise<string> {
+  const isCut = random.oneIn(2);
+  const image = isCut ? cutPower(images, random) : mutate(images.at(-1)!, random);
+  onImage?.(image);
+  const result = await within(recoverImage(image), "doctor and recover", 60_000).catch(
+    (error: Error) => {
+      if (/pass --disable-auth/.test(error.message))
+        return recoverImage(image, { disablesAuth: true }).then(() => "root user lost");
+      if (!isCut && /has no data left/.test(error.message)) return "nothing left";
+      throw error;
+    },
+  );
+  if (typeof result === "string") return `${isCut ? "cut" : "mutated"}: ${result}`;
+  const { report, found, revision, isAuthEnabled } = result;
+  if (report.verdict === "exact")
+    assert.deepEqual(writer.wrongKeys(found, revision, revision), [], "it is not exact");
+  if (isCut) assert.deepEqual(writer.unreportedKeys(found, durable, report), []);
+  assert.ok(
+    isAuthEnabled || (!isCut && report.verdict === "inexact"),
+    "the cluster is silently open",
+  );
+  return `${isCut ? "cut" : "mutated"}: ${report.verdict}`;
+}
