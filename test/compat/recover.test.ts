@@ -31,7 +31,9 @@ for (const version of variants(["3.7", "3.6"] as const, 1)) {
     await main.client.kv.put({ key, value: bytes("lost") });
     await main.stop("SIGKILL");
 
-    const { code, output } = await runRecoverCommand(standby.config.dataDir, "--yes");
+    // The test cluster's relay still accepts connections for the stopped member.
+    const flags = ["--yes", "--ignore-unknown-members"];
+    const { code, output } = await runRecoverCommand(standby.config.dataDir, ...flags);
     assert.equal(code, 0, output);
     execFileSync(stockBinaries("3.7")["bbolt"]!, [
       "check",
