@@ -15,9 +15,17 @@ if (process.platform === "win32") {
 
 const root = new URL("..", import.meta.url);
 
-const { devDependencies } = JSON.parse(readFileSync(new URL("package.json", root), "utf8"));
-const isInstalled = (name) => existsSync(new URL(`node_modules/${name}/package.json`, root));
-if (!Object.keys(devDependencies).every(isInstalled)) {
+const readJson = (path) => JSON.parse(readFileSync(new URL(path, root), "utf8"));
+
+/** Compares versions, because a pull can change the lockfile without adding a package. */
+function isInstalled([path, { version, optional, link }]) {
+  if (!path.startsWith("node_modules/")) return true;
+  const manifest = `${path}/package.json`;
+  if (!existsSync(new URL(manifest, root))) return optional === true;
+  return link === true || readJson(manifest).version === version;
+}
+
+if (!Object.entries(readJson("package-lock.json").packages).every(isInstalled)) {
   console.error("quorate: installing dependencies …");
   // --include=dev overrides NODE_ENV=production. --ignore-scripts skips our own `prepare` script,
   // because most commands do not need a build.
