@@ -1,7 +1,7 @@
 // Compares the working tree's CPU time per operation with a baseline commit's, and exits with
 // status 1 on a regression. README.md says when to move the baseline.
 //
-//     node --import ./tools/register.js bench/regression.ts [--baseline COMMIT] [--rounds N]
+//     npm run bench:regression -- [--baseline COMMIT] [--rounds N]
 //
 // Every round starts new processes, because V8 optimizes each process a little differently, so
 // measurements of one process are not independent. The workloads of a round share a process, as in
