@@ -54,7 +54,12 @@ async function runOtherRuntimes(): Promise<void> {
 async function runProcessTests(): Promise<void> {
   // The smaller jobs use less than one core each, so they run alongside the integration tests.
   const smallerJobs = runner.run(CONSOLE).then(runOtherRuntimes);
-  await Promise.all([foreground("integration", "npm test -- --tier integration"), smallerJobs]);
+  // Real processes run on the version of Node.js that ships.
+  const integration = foreground(
+    "integration",
+    `${WITH_EMBEDDED_NODE} npm test -- --tier integration`,
+  );
+  await Promise.all([integration, smallerJobs]);
   await stockBuilt;
   // No other tests run meanwhile, because the golden transcripts have deadlines of one second.
   await foreground("compat", "npm test -- --tier compat");

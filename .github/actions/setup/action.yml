@@ -5,6 +5,7 @@ runs:
   steps:
     - uses: actions/setup-node@v4
       with:
+        # The oldest supported version. Jobs that need a newer one install it (tools/jobs.ts).
         node-version: 20
         cache: npm
     - uses: actions/setup-go@v5
