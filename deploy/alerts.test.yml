@@ -11,10 +11,8 @@ tests:
         values: 1x120
       - series: 'etcd_server_is_leader{job="etcd", instance="n1"}'
         values: 1x120
-      - series: 'etcd_server_leader_changes_seen_total{job="etcd", instance="n1"}'
+      - series: 'quorate_recent_lost_leaders{job="etcd", instance="n1"}'
         values: 1x120
-      - series: 'quorate_follower_lag_entries{job="etcd", instance="n1", member="n2"}'
-        values: 12x120
       - series: 'quorate_event_loop_longest_task_seconds{job="etcd", instance="n1"}'
         values: 0.01x120
       - series: 'quorate_resource_usage_ratio{job="etcd", instance="n1", kind="disk", runbook="disk-space", scope="/data"}'
@@ -41,31 +39,6 @@ tests:
       - { series: 'quorate_restart_risks{job="etcd", instance="n1"}', values: 0x120 }
     promql_expr_test:
       - { expr: 'ALERTS{alertstate="firing"}', eval_time: 2h, exp_samples: [] }
-
-  - name: one member loses its leader, then all do
-    interval: 1m
-    input_series:
-      - series: 'etcd_server_has_leader{job="etcd", instance="n1"}'
-        values: 1x5 0x10
-      - series: 'etcd_server_has_leader{job="etcd", instance="n2"}'
-        values: 0x15
-    alert_rule_test:
-      - { alertname: EtcdNoLeader, eval_time: 4m }
-      - alertname: EtcdMemberWithoutLeader
-        eval_time: 4m
-        exp_alerts:
-          - exp_labels: { job: etcd, instance: n2, severity: warning }
-            exp_annotations:
-              summary: n2 has no leader although other members do. It may be partitioned.
-              runbook_url: docs/runbooks/member-down.md
-      - alertname: EtcdNoLeader
-        eval_time: 8m
-        exp_alerts:
-          - exp_labels: { job: etcd, severity: critical }
-            exp_annotations:
-              summary: No member that Prometheus can scrape has a leader.
-              runbook_url: docs/runbooks/no-leader.md
-      - { alertname: EtcdMemberWithoutLeader, eval_time: 12m }
 
   - name: one member goes down, then a second
     interval: 1m
@@ -123,7 +96,7 @@ tests:
         exp_alerts:
           - exp_labels: { job: etcd, severity: critical }
             exp_annotations:
-              summary: A member has diverged from the others, and writes are rejected.
+              summary: Members have different data, and automatic repair has not resolved the mismatch.
               runbook_url: docs/runbooks/corrupted-member.md
       - alertname: EtcdNoSpace
         eval_time: 1m
@@ -142,6 +115,7 @@ tests:
         values: 0.4x30 0.6x90
       - series: 'quorate_resource_usage_ratio{job="etcd", instance="n1", kind="disk", runbook="disk-space", scope="/data"}'
         values: 0.95x120
+      - { series: 'quorate_resource_usage_ratio{job="etcd", instance="n1", kind="prefix-quota", runbook="database-space"}', values: 1x120 }
     alert_rule_test:
       - { alertname: EtcdResourceExhaustionImminent, eval_time: 25m }
       - alertname: EtcdResourceExhaustionImminent
@@ -151,8 +125,9 @@ tests:
             exp_annotations:
               summary: backend-quota on n1 is projected to run out in 10h 0m 0s.
               runbook_url: docs/runbooks/database-space.md
+      - { alertname: EtcdResourceExhaustionProjected, eval_time: 70m }
       - alertname: EtcdResourceExhaustionProjected
-        eval_time: 70m
+        eval_time: 95m
         exp_alerts:
           - exp_labels: { job: etcd, instance: n1, kind: backend-quota, runbook: database-space, severity: warning }
             exp_annotations:
@@ -165,6 +140,10 @@ tests:
             exp_annotations:
               summary: disk /data on n1 is at 95% of its limit.
               runbook_url: docs/runbooks/disk-space.md
+          - exp_labels: { job: etcd, instance: n1, kind: prefix-quota, runbook: database-space, severity: info }
+            exp_annotations:
+              summary: prefix-quota on n1 is at 100% of its limit.
+              runbook_url: docs/runbooks/database-space.md
 
   - name: memory and backups
     interval: 1m
@@ -209,7 +188,7 @@ tests:
       - alertname: EtcdBackupLost
         eval_time: 1m
         exp_alerts:
-          - exp_labels: { job: etcd, instance: n1, severity: warning }
+          - exp_labels: { job: etcd, instance: n1, severity: info }
             exp_annotations:
               summary: Backups of n1 have disappeared from the destination.
               runbook_url: docs/runbooks/backup-failed.md
@@ -226,7 +205,7 @@ tests:
       - alertname: EtcdThrottleLongLived
         eval_time: 121m
         exp_alerts:
-          - exp_labels: { job: etcd, severity: warning }
+          - exp_labels: { job: etcd, severity: info }
             exp_annotations:
               summary: A client has been throttled for more than two hours.
               runbook_url: docs/runbooks/runaway-client.md
@@ -236,8 +215,10 @@ tests:
     input_series:
       - series: 'quorate_certificate_expiry_timestamp_seconds{job="etcd", instance="n1", file="/a.crt"}'
         values: 93600x125 0x10
-      - series: 'quorate_client_certificate_expiry_timestamp_seconds{job="etcd", instance="n1"}'
-        values: 93600x125
+      - { series: 'quorate_certificate_renewal_due{job="etcd", instance="n1", file="/a.crt"}', values: 1x135 }
+      - { series: 'quorate_certificate_expiry_timestamp_seconds{job="etcd", instance="n1", file="/short.crt"}', values: 30000x135 }
+      - { series: 'quorate_certificate_renewal_due{job="etcd", instance="n1", file="/short.crt"}', values: 0x135 }
+      - { series: 'quorate_client_certificate_renewal_due{job="etcd", instance="n1", client="CN=app"}', values: 1x125 }
     alert_rule_test:
       - { alertname: EtcdCertificateExpiryImminent, eval_time: 2h }
       - alertname: EtcdCertificateExpiring
@@ -250,9 +231,9 @@ tests:
       - alertname: EtcdClientCertificateExpiring
         eval_time: 2h
         exp_alerts:
-          - exp_labels: { job: etcd, instance: n1, severity: warning }
+          - exp_labels: { job: etcd, client: CN=app, severity: info }
             exp_annotations:
-              summary: 'The certificate of a client of n1 expires in 1d 0h 0m 0s. "etcdctl status" names the client.'
+              summary: A client's certificate expires soon. "etcdctl status" names the client.
               runbook_url: docs/runbooks/certificates.md
       - alertname: EtcdCertificateExpiryImminent
         eval_time: 130m
@@ -342,7 +323,7 @@ tests:
       - alertname: EtcdClientLockedOut
         eval_time: 2m
         exp_alerts:
-          - exp_labels: { job: etcd, severity: warning }
+          - exp_labels: { job: etcd, severity: info }
             exp_annotations:
               summary: A client that used to work is being rejected. "etcdctl status" names it.
               runbook_url: docs/runbooks/locked-out-client.md
@@ -381,23 +362,9 @@ tests:
         values: 0+600x30
       - series: 'quorate_event_loop_longest_task_seconds{job="etcd", instance="n1"}'
         values: 0.5x30
-      - series: 'etcd_server_leader_changes_seen_total{job="etcd", instance="n1"}'
+      - series: 'quorate_recent_lost_leaders{job="etcd", instance="n1"}'
         values: 0+1x30
-      - series: 'quorate_follower_lag_entries{job="etcd", instance="n1", member="n3"}'
-        values: 20000x30
-      - series: 'quorate_leadership_transfers_total{job="etcd", instance="n1", reason="slow-disk"}'
-        values: 0x5 1x25
-      - series: 'quorate_leadership_transfers_total{job="etcd", instance="n2", reason="priority"}'
-        values: 0x5 1x25
     alert_rule_test:
-      - alertname: EtcdLeaderLeftBadDisk
-        eval_time: 7m
-        exp_alerts:
-          - exp_labels: { job: etcd, instance: n1, reason: slow-disk, severity: warning }
-            exp_annotations:
-              summary: n1 has given up leadership (slow-disk).
-              runbook_url: docs/runbooks/slow-disk.md
-      - { alertname: EtcdLeaderLeftBadDisk, eval_time: 25m, exp_alerts: [] }
       - alertname: EtcdSlowDisk
         eval_time: 20m
         exp_alerts:
@@ -408,24 +375,17 @@ tests:
       - alertname: EtcdEventLoopStalls
         eval_time: 20m
         exp_alerts:
-          - exp_labels: { job: etcd, instance: n1, severity: warning }
+          - exp_labels: { job: etcd, instance: n1, severity: info }
             exp_annotations:
               summary: The event loop of n1 is stalling for 500ms at a time.
               runbook_url: docs/runbooks/runaway-client.md
       - alertname: EtcdFrequentLeaderChanges
         eval_time: 20m
         exp_alerts:
-          - exp_labels: { job: etcd, severity: warning }
+          - exp_labels: { job: etcd, severity: info }
             exp_annotations:
-              summary: The leader has changed 15 times recently.
+              summary: The cluster has lost its leader 20 times recently.
               runbook_url: docs/runbooks/no-leader.md
-      - alertname: EtcdMemberLagging
-        eval_time: 6m
-        exp_alerts:
-          - exp_labels: { job: etcd, instance: n1, member: n3, severity: warning }
-            exp_annotations:
-              summary: n3 is 20000 Raft entries behind the leader.
-              runbook_url: docs/runbooks/slow-disk.md
 
   - name: a stalled disk
     interval: 1m
@@ -450,7 +410,7 @@ tests:
       - { series: 'quorate_peer_silent{job="etcd", instance="n3", member="n1"}', values: 0x5 }
       - { series: 'quorate_peer_silent{job="etcd", instance="n1", member="n3"}', values: 0x5 }
       - { series: 'quorate_peer_silent{job="etcd", instance="n1", member="n4"}', values: 0x5 }
-      - { series: 'quorate_peer_one_way{job="etcd", instance="n2", member="n1"}', values: 1x5 }
+      - { series: 'quorate_peer_blocked{job="etcd", instance="n2", member="n1"}', values: 1x5 }
       - { series: 'quorate_peer_disruptions{job="etcd", instance="n1", member="n3"}', values: 9x5 }
       - { series: 'quorate_peer_disruptions{job="etcd", instance="n3", member="n1"}', values: 1x5 }
       - { series: 'quorate_peer_round_trip_seconds{job="etcd", instance="n3", member="n2", learner="false"}', values: 0.25x5 }
@@ -466,14 +426,11 @@ tests:
         exp_alerts:
           - exp_labels: { job: etcd, instance: n1, member: n2, severity: warning }
             exp_annotations:
-              summary: n1 cannot reach n2, although another member can.
+              summary: The link from n1 to n2 is blocked, although both are running.
               runbook_url: docs/runbooks/network.md
-      - alertname: EtcdPeerLinkOneWay
-        eval_time: 4m
-        exp_alerts:
           - exp_labels: { job: etcd, instance: n2, member: n1, severity: warning }
             exp_annotations:
-              summary: n2 cannot reach n1, but is receiving its requests.
+              summary: The link from n2 to n1 is blocked, although both are running.
               runbook_url: docs/runbooks/network.md
       - alertname: EtcdPeerLinkLossy
         eval_time: 4m
@@ -510,7 +467,7 @@ tests:
       - { series: 'quorate_diverged_members{job="etcd", instance="n1"}', values: 1x5 }
       - { series: 'quorate_quarantined{job="etcd", instance="n2"}', values: 1x5 }
     alert_rule_test:
-      - alertname: EtcdDataMismatch
+      - alertname: EtcdMemberDiverged
         eval_time: 2m
         exp_alerts:
           - exp_labels: { job: etcd, severity: critical }
@@ -542,7 +499,7 @@ tests:
       - alertname: EtcdMemberRepaired
         eval_time: 10m
         exp_alerts:
-          - exp_labels: { job: etcd, instance: n2, severity: warning }
+          - exp_labels: { job: etcd, instance: n2, severity: info }
             exp_annotations:
               summary: n2 has repaired its corrupted database. Check its disk and memory.
               runbook_url: docs/runbooks/corrupted-member.md
@@ -556,7 +513,7 @@ tests:
       - alertname: EtcdConfigDrift
         eval_time: 65m
         exp_alerts:
-          - exp_labels: { job: etcd, flag: max-txn-ops, severity: warning }
+          - exp_labels: { job: etcd, flag: max-txn-ops, severity: info }
             exp_annotations:
               summary: The members have different values of --max-txn-ops.
               runbook_url: docs/runbooks/config-drift.md

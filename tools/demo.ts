@@ -40,6 +40,7 @@ export async function runDemo(): Promise<number> {
     await exceedQuota(cluster);
     await corruptDatabase(cluster, await killLeader(cluster));
     await deleteAndRevert(cluster);
+    await etcdctl(cluster, "status");
     console.log("\nAll checks passed.");
     if (!IS_TERMINAL) return 0;
     console.log(`The cluster is still running, and its console is at ${consoleUrl}`);

@@ -40,6 +40,7 @@ const JOBS: readonly Job[] = [
     command: `${E2E} monitoring`,
     needs: { prometheus: "prometheus", promtool: "prometheus", strace: "strace" },
   },
+  { name: "routine-week", command: `${E2E} routine-week`, needs: { prometheus: "prometheus" } },
   { name: "lifecycle", command: `${E2E} lifecycle`, needs: { curl: "curl", openssl: "openssl" } },
   {
     name: "sites",

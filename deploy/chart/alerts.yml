@@ -4,6 +4,7 @@
 #
 # docs/guides/monitoring.md explains the alerts. Each runbook_url is a path in the source tree, and
 # `etcdctl runbook NAME` prints the same page. Prefix the paths with the URL of your own copy.
+# Page for "critical", open a ticket for "warning", and only display "info", which is a NOTICE.
 #
 # For contributors: a number followed by "# threshold: NAME" is generated from
 # src/base/health-thresholds.ts, which `etcdctl status` and the console use too. Change it there and
@@ -69,9 +70,9 @@ groups:
           summary: *failing
           runbook_url: docs/runbooks/failed-requests.md
       - alert: EtcdClientLockedOut
-        expr: max by (job) (quorate_locked_out_clients) > 0
+        expr: max by (job, client) (quorate_locked_out_clients) > 0
         for: 1m
-        labels: { severity: warning }
+        labels: { severity: info }
         annotations:
           summary: A client that used to work is being rejected. "etcdctl status" names it.
           runbook_url: docs/runbooks/locked-out-client.md
@@ -91,13 +92,6 @@ groups:
         annotations:
           summary: Prometheus cannot scrape a majority of the members, so quorum may be lost.
           runbook_url: docs/runbooks/quorum-loss.md
-      - alert: EtcdNoLeader
-        expr: max by (job) (etcd_server_has_leader) == 0
-        for: 30s
-        labels: { severity: critical }
-        annotations:
-          summary: No member that Prometheus can scrape has a leader.
-          runbook_url: docs/runbooks/no-leader.md
       - alert: EtcdSplitBrain
         expr: sum by (job) (etcd_server_is_leader) > 1
         for: 2m
@@ -112,33 +106,17 @@ groups:
         annotations:
           summary: "Prometheus cannot scrape {{ $value }} of the members."
           runbook_url: docs/runbooks/member-down.md
-      - alert: EtcdMemberWithoutLeader
-        expr: etcd_server_has_leader == 0 and on (job) max by (job) (etcd_server_has_leader) == 1
-        for: 3m
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.instance }} has no leader although other members do. It may be partitioned."
-          runbook_url: docs/runbooks/member-down.md
-      - alert: EtcdMemberLagging
-        expr: |
-          quorate_follower_lag_entries > 10000 # threshold: raftLagWarningEntries
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.member }} is {{ $value }} Raft entries behind the leader."
-          runbook_url: docs/runbooks/slow-disk.md
       - alert: EtcdFrequentLeaderChanges
         expr: |
-          max by (job) (increase(
-            etcd_server_leader_changes_seen_total[15m] # threshold: leaderChangesWindowMinutes
-          )) > 3 # threshold: leaderChangesNoticeCount
-        labels: { severity: warning }
+          max by (job) (quorate_recent_lost_leaders) > 3 # threshold: leaderChangesNoticeCount
+        labels: { severity: info }
         annotations:
-          summary: The leader has changed {{ $value | humanize }} times recently.
+          summary: The cluster has lost its leader {{ $value | humanize }} times recently.
           runbook_url: docs/runbooks/no-leader.md
       - alert: EtcdMemberRestarting
         expr: |
-          quorate_recent_crashes > 3 # threshold: restartsWarningCount
+          quorate_recent_crashes > 1
+          and on (job) sum by (job) (quorate_recent_crashes) > 3 # threshold: restartsWarningCount
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has crashed or been killed {{ $value }} times recently."
@@ -150,25 +128,18 @@ groups:
             quorate_setting_info{flag!~"election-timeout|heartbeat-interval"}
           )) > 1
         for: 1h
-        labels: { severity: warning }
+        labels: { severity: info }
         annotations:
           summary: The members have different values of --{{ $labels.flag }}.
           runbook_url: docs/runbooks/config-drift.md
 
       # The network and the hosts.
       - alert: EtcdPeerLinkDown
-        expr: quorate_peer_silent == 1 and on (job, member) quorate_peer_silent == 0 unless quorate_peer_one_way == 1
+        expr: quorate_peer_silent == 1 and on (job, member) quorate_peer_silent == 0 or quorate_peer_blocked == 1
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} cannot reach {{ $labels.member }}, although another member can."
-          runbook_url: docs/runbooks/network.md
-      - alert: EtcdPeerLinkOneWay
-        expr: quorate_peer_one_way == 1
-        for: 1m
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.instance }} cannot reach {{ $labels.member }}, but is receiving its requests."
+          summary: The link from {{ $labels.instance }} to {{ $labels.member }} is blocked, although both are running.
           runbook_url: docs/runbooks/network.md
       - alert: EtcdPeerLinkLossy
         expr: |
@@ -207,13 +178,7 @@ groups:
 
       # Data and capacity.
       - alert: EtcdMemberDiverged
-        expr: max by (job) (etcd_debugging_server_alarms{alarm_type="CORRUPT"}) > 0
-        labels: { severity: critical }
-        annotations:
-          summary: A member has diverged from the others, and writes are rejected.
-          runbook_url: docs/runbooks/corrupted-member.md
-      - alert: EtcdDataMismatch
-        expr: max by (job) (quorate_diverged_members) > 0
+        expr: max by (job) (etcd_debugging_server_alarms{alarm_type="CORRUPT"} or quorate_diverged_members) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -235,7 +200,7 @@ groups:
       - alert: EtcdMemberRepaired
         expr: |
           time() - (quorate_last_repair_timestamp_seconds > 0) < 86400 # threshold: repairNoticeSeconds
-        labels: { severity: warning }
+        labels: { severity: info }
         annotations:
           summary: "{{ $labels.instance }} has repaired its corrupted database. Check its disk and memory."
           runbook_url: docs/runbooks/corrupted-member.md
@@ -258,7 +223,8 @@ groups:
           runbook_url: docs/runbooks/{{ $labels.runbook }}.md
       - alert: EtcdResourceExhaustionProjected
         expr: |
-          quorate_resource_exhaustion_seconds < 345600 # threshold: exhaustionWarningSeconds
+          quorate_resource_exhaustion_seconds{kind!="prefix-quota"} < 345600 # threshold: exhaustionWarningSeconds
+          and quorate_resource_usage_ratio >= 0.5 # threshold: exhaustionMinRatio
         for: 1h
         labels: { severity: warning }
         annotations:
@@ -268,7 +234,8 @@ groups:
         expr: |
           quorate_resource_usage_ratio >= 0.9 # threshold: usageWarningRatio
         for: 10m
-        labels: { severity: warning }
+        labels:
+          severity: '{{ if eq $labels.kind "prefix-quota" }}info{{ else }}warning{{ end }}'
         annotations:
           summary: >-
             {{ $labels.kind }}{{ with $labels.scope }} {{ . }}{{ end }} on {{ $labels.instance }}
@@ -289,9 +256,9 @@ groups:
           summary: "{{ $labels.instance }} is close to rejecting new keys and leases for lack of memory."
           runbook_url: docs/runbooks/memory.md
       - alert: EtcdThrottleLongLived
-        expr: max by (job) (quorate_throttles_active) > 0
+        expr: max by (job, client) (quorate_throttles_active) > 0
         for: 2h
-        labels: { severity: warning }
+        labels: { severity: info }
         annotations:
           summary: A client has been throttled for more than two hours.
           runbook_url: docs/runbooks/runaway-client.md
@@ -303,7 +270,7 @@ groups:
           runbook_url: docs/runbooks/backup-failed.md
       - alert: EtcdBackupLost
         expr: quorate_backup_lost == 1
-        labels: { severity: warning }
+        labels: { severity: info }
         annotations:
           summary: Backups of {{ $labels.instance }} have disappeared from the destination.
           runbook_url: docs/runbooks/backup-failed.md
@@ -319,6 +286,7 @@ groups:
       - alert: EtcdCertificateExpiryImminent
         expr: |
           quorate_certificate_expiry_timestamp_seconds - time() < 43200 # threshold: certificateCriticalSeconds
+          and quorate_certificate_renewal_due == 1
         labels: { severity: critical }
         annotations:
           summary: &expiry >-
@@ -326,22 +294,18 @@ groups:
             {{ if gt $value 0.0 }}expires in {{ $value | humanizeDuration }}{{ else }}has expired{{ end }}.
           runbook_url: docs/runbooks/certificates.md
       - alert: EtcdCertificateExpiring
-        expr: |
-          quorate_certificate_expiry_timestamp_seconds - time() < 2592000 # threshold: certificateWarningSeconds
+        expr: quorate_certificate_expiry_timestamp_seconds - time() and quorate_certificate_renewal_due == 1
         for: 1h
         labels: { severity: warning }
         annotations:
           summary: *expiry
           runbook_url: docs/runbooks/certificates.md
       - alert: EtcdClientCertificateExpiring
-        expr: |
-          quorate_client_certificate_expiry_timestamp_seconds - time() < 2592000 # threshold: certificateWarningSeconds
+        expr: max by (job, client) (quorate_client_certificate_renewal_due) == 1
         for: 1h
-        labels: { severity: warning }
+        labels: { severity: info }
         annotations:
-          summary: >-
-            The certificate of a client of {{ $labels.instance }} expires in
-            {{ $value | humanizeDuration }}. "etcdctl status" names the client.
+          summary: A client's certificate expires soon. "etcdctl status" names the client.
           runbook_url: docs/runbooks/certificates.md
 
       # Latency.
@@ -355,17 +319,10 @@ groups:
         annotations:
           summary: The p99 WAL fsync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}.
           runbook_url: docs/runbooks/slow-disk.md
-      - alert: EtcdLeaderLeftBadDisk
-        expr: increase(quorate_leadership_transfers_total{reason=~".+-disk"}[15m]) > 0
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.instance }} has given up leadership ({{ $labels.reason }})."
-          runbook_url: docs/runbooks/slow-disk.md
       - alert: EtcdEventLoopStalls
-        expr: |
-          quorate_event_loop_longest_task_seconds > 0.25 # threshold: stallWarningSeconds
+        expr: quorate_event_loop_longest_task_seconds > 0.25
         for: 10m
-        labels: { severity: warning }
+        labels: { severity: info }
         annotations:
           summary: The event loop of {{ $labels.instance }} is stalling for {{ $value | humanizeDuration }} at a time.
           runbook_url: docs/runbooks/runaway-client.md

@@ -6,110 +6,41 @@
 // pressure, using its own limits (server/admission/memory-admission.ts). Health reports and alerts
 // only read that decision.
 
-const HOUR_SECONDS = 3600;
-const DAY_SECONDS = 24 * HOUR_SECONDS;
-
-interface HealthThresholds {
-  /**
-   * How long commits, applies, reads or writes may wait or fail before that is a symptom. It
-   * outlasts an election, and equals etcdctl's default timeout.
-   */
-  readonly maxWaitSeconds: number;
-  /** The usage ratio that triggers a warning, because a burst could exhaust the resource. */
-  readonly usageWarningRatio: number;
-  /**
-   * Triggers a warning if a resource is projected to run out within this time. The value is long
-   * enough to cover a long weekend.
-   */
-  readonly exhaustionWarningSeconds: number;
-  /**
-   * The status is critical if a resource is projected to run out within this time, and its usage is
-   * above `exhaustionMinRatio`.
-   */
-  readonly exhaustionCriticalSeconds: number;
-  /**
-   * Projected exhaustion is only a notice below this usage, so that a short burst, such as an
-   * import into an empty store, does not alert anyone.
-   */
-  readonly exhaustionMinRatio: number;
-  /**
-   * The remaining certificate lifetime that triggers a warning. It is long because another team may
-   * have to issue the new certificate.
-   */
-  readonly certificateWarningSeconds: number;
-  /**
-   * The remaining certificate lifetime that is critical, because renewal can no longer wait for the
-   * next working day.
-   */
-  readonly certificateCriticalSeconds: number;
-  /**
-   * The follower lag that triggers a warning. A follower needs about a second to catch up by this
-   * many entries.
-   */
-  readonly raftLagWarningEntries: number;
-  /**
-   * The sustained WAL write latency that triggers a warning. It equals etcd's default heartbeat
-   * interval.
-   */
-  readonly walFsyncWarningSeconds: number;
-  /** Triggers a warning if the longest recent event-loop stall stays above this duration. */
-  readonly stallWarningSeconds: number;
-  /**
-   * More than this number of leader changes within `leaderChangesWindowMinutes` is a notice.
-   * The health report does not count leadership transfers.
-   */
-  readonly leaderChangesNoticeCount: number;
-  readonly leaderChangesWindowMinutes: number;
-  /**
-   * More than this number of crashes in the cluster within `restartsWindowMinutes` triggers a
-   * warning for each member that has crashed more than once.
-   */
-  readonly restartsWarningCount: number;
-  readonly restartsWindowMinutes: number;
-  /** How long a repair is reported, so that one at night is still seen the next day. */
-  readonly repairNoticeSeconds: number;
-  /**
-   * More than this number of delayed probes of one peer within a minute triggers a warning. A
-   * single outage counts once.
-   */
-  readonly linkDisruptionsWarningCount: number;
-  /** The round-trip time that triggers a warning. It equals etcd's default heartbeat interval. */
-  readonly roundTripWarningSeconds: number;
-  /** The fraction of the time without a CPU that triggers a warning. A busy host stays below it. */
-  readonly starvationWarningRatio: number;
-  /** The clock offset that triggers a warning. etcd logs a warning at the same offset. */
-  readonly clockSkewWarningSeconds: number;
-  /** Thresholds for the fraction of failed requests. Reads and writes are evaluated separately. */
-  readonly failedRequestsWarningRatio: number;
-  readonly failedRequestsCriticalRatio: number;
-  /**
-   * Failed requests are reported only if there are at least this many, because a ratio means little
-   * on an idle cluster.
-   */
-  readonly failedRequestsMinCount: number;
-}
-
-export const THRESHOLDS: HealthThresholds = {
+export const THRESHOLDS = {
+  /** Work that waits longer is a symptom. It outlasts an election, and is etcdctl's timeout. */
   maxWaitSeconds: 5,
+  /** Above this usage, a burst could exhaust a resource. */
   usageWarningRatio: 0.9,
-  exhaustionWarningSeconds: 4 * DAY_SECONDS,
-  exhaustionCriticalSeconds: DAY_SECONDS,
+  /** A resource is projected to run out within 4 days, which covers a long weekend, or in 1 day. */
+  exhaustionWarningSeconds: 345_600,
+  exhaustionCriticalSeconds: 86_400,
+  /** Below this usage, a projection is only a notice, because the growth may be an import. */
   exhaustionMinRatio: 0.5,
-  certificateWarningSeconds: 30 * DAY_SECONDS,
-  certificateCriticalSeconds: 12 * HOUR_SECONDS,
-  raftLagWarningEntries: 10_000,
+  /** 30 days before the expiry, because another team may have to issue the new certificate. */
+  certificateWarningSeconds: 2_592_000,
+  /** Caps that time at a fraction of the lifetime, because short-lived certificates renew late. */
+  certificateWarningRatio: 0.1,
+  /** 12 hours before the expiry, a renewal can no longer wait for the next working day. */
+  certificateCriticalSeconds: 43_200,
+  /** A sustained WAL write latency of etcd's default heartbeat interval. */
   walFsyncWarningSeconds: 0.1,
-  stallWarningSeconds: 0.25,
+  /** The period over which lost leaders and the cluster's crashes are counted. */
+  recentMinutes: 15,
   leaderChangesNoticeCount: 3,
-  leaderChangesWindowMinutes: 15,
   restartsWarningCount: 3,
-  restartsWindowMinutes: 15,
-  repairNoticeSeconds: DAY_SECONDS,
+  /** How long a repair is reported, so that one at night is still seen the next day. */
+  repairNoticeSeconds: 86_400,
+  /** The delayed probes of one peer within a minute. A single outage counts once. */
   linkDisruptionsWarningCount: 2,
+  /** etcd's default heartbeat interval. */
   roundTripWarningSeconds: 0.1,
+  /** The fraction of the time without a CPU. A busy host stays below it. */
   starvationWarningRatio: 0.15,
+  /** etcd logs a warning at the same clock offset. */
   clockSkewWarningSeconds: 1,
+  /** The fraction of failed requests. Reads and writes are evaluated separately. */
   failedRequestsWarningRatio: 0.05,
   failedRequestsCriticalRatio: 0.5,
+  /** Fewer failures are not reported, because a ratio means little on an idle cluster. */
   failedRequestsMinCount: 10,
-};
+} as const;

@@ -626,6 +626,7 @@ export function memberOptions(
     ...config,
     walDir: config.walDir === "" ? undefined : config.walDir,
     clientUrls: urlTexts(config.advertiseClientUrls),
+    peerUrls: urlTexts(config.advertisePeerUrls),
     initialCluster: new Map([...initialCluster].map(([name, urls]) => [name, urlTexts(urls)])),
     joined,
     autoJoin,

@@ -17,6 +17,8 @@ export interface Host {
   readonly bind?: typeof bindAll | undefined;
   /** Called when the member starts loading its data. */
   onLoading(): void;
+  /** Called when the data is loaded. The host calls `recordExit` on an uncaught exception. */
+  onOpened?(recordExit: (error: Error) => void): void;
   /**
    * Called when the data is loaded and the member is waiting for a quorum. `stop` shuts it down.
    */

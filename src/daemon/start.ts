@@ -203,6 +203,7 @@ export class RunningMember {
       this.#tracing = new Tracing(config.tracing, log);
     }
     this.#member = await toPromise(openMember(this.#deps));
+    this.#host.onOpened?.(this.#member.recordExit);
     if (config.memoryMlock && !this.#member.status.isQuarantined)
       await this.#lockDatabase(memberPaths(this.#deps.options).database);
   }

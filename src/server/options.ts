@@ -110,6 +110,8 @@ export interface MemberOptions extends MemberFlagOptions, TestOptions {
   /** undefined: `<dataDir>/member/wal`. */
   readonly walDir: string | undefined;
   readonly clientUrls: readonly string[];
+  /** The value of --initial-advertise-peer-urls. Peers use the URLs in the member list instead. */
+  readonly peerUrls?: readonly string[];
   /** Peer URLs of every member of a new cluster by name, including this one. */
   readonly initialCluster: ReadonlyMap<string, readonly string[]>;
   /** Set on the first start of a member that was added to an existing cluster. */

@@ -39,6 +39,31 @@ export function summarize(
   return { status: "DEGRADED", summary: `${worst.summary}.${risk}`, problems };
 }
 
+/** See `MemberHealth.status` in proto/quorate.proto. */
+export type MemberState =
+  | ("healthy" | "reachable" | "degraded" | "lagging" | "no leader" | "needs snapshot" | "stalled")
+  | ("diverged" | "quarantined" | "unreachable" | "TLS error" | "not started" | "partitioned");
+
+const WORKING: readonly string[] = ["healthy", "reachable", "degraded"] satisfies MemberState[];
+
+/** The one definition of a member that a quorum can rely on: it replicates intact data. */
+export function isWorking({ status }: { readonly status: string }): boolean {
+  return WORKING.includes(status);
+}
+
+/** Returns a group of members that all reach each other. It is nearly always the largest. */
+export function connectedGroup<Member>(
+  members: readonly Member[],
+  reaches: (from: Member, to: Member) => boolean,
+): Member[] {
+  const grow = (group: Member[], next: Member): Member[] =>
+    group.every((one) => one !== next && reaches(one, next) && reaches(next, one))
+      ? [...group, next]
+      : group;
+  const groups = members.map((first) => members.reduce(grow, [first]));
+  return groups.sort((a, b) => b.length - a.length)[0] ?? [];
+}
+
 /** Returns the name of a member, or its ID if it has never started. */
 export function displayName({ id, name }: Pick<MemberHealth, "id" | "name">): string {
   return name === "" ? id.toString(16) : name;

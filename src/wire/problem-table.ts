@@ -25,10 +25,10 @@ export type ResourceKind =
 export type ProblemCode =
   | ("writes-not-committing" | "member-not-serving" | "failed-requests" | "no-quorum" | "no-leader")
   | ("member-unreachable" | "member-not-started" | "member-previous-incarnation" | "peer-tls")
-  | ("member-without-leader" | "member-crashed" | "repeated-snapshots" | "leader-changes")
+  | ("member-crashed" | "repeated-snapshots" | "leader-changes")
   | ("quarantined" | "diverged" | "no-space" | "member-repaired" | "evicted-data" | ResourceKind)
-  | ("disk-stalled" | "slow-disk" | "cpu-starvation" | "event-loop-stalls" | "clock-skew")
-  | `link-${"one-way" | "down" | "lossy" | "slow"}`
+  | ("disk-stalled" | "slow-disk" | "cpu-starvation" | "clock-skew")
+  | ("member-moved" | `link-${"mtu" | "one-way" | "down" | "lossy" | "slow"}`)
   | ("no-fault-tolerance" | "force-new-cluster" | "tls-files-unusable" | "certificate-expiry")
   | ("backup-failed" | "continuous-backup-failing" | "backup-lost" | "retention-cut-short")
   | ("config-drift" | "peer-port-admits-clients" | "client-locked-out" | "throttle-active")
@@ -57,7 +57,7 @@ const [symptom, cause, risk] = [rowsOf("symptom"), rowsOf("cause"), rowsOf("risk
 
 const outage = ["member-not-serving"] as const;
 /** What a member causes if it is running but cannot follow the leader. */
-const notFollowing = ["member-without-leader", "repeated-snapshots", "leader-changes"] as const;
+const notFollowing = [...outage, "repeated-snapshots", "leader-changes"] as const;
 const cutOff = ["member-unreachable", ...notFollowing] as const;
 
 export const PROBLEMS: Readonly<Record<ProblemCode, ProblemType>> = {
@@ -80,8 +80,6 @@ export const PROBLEMS: Readonly<Record<ProblemCode, ProblemType>> = {
   "member-previous-incarnation": cause(["WARNING"], "member-down", outage),
   /** TLS handshakes with a member fail. */
   "peer-tls": cause(["WARNING"], "certificates", outage),
-  /** A member has no leader although others do. */
-  "member-without-leader": cause(["WARNING"], "no-leader", outage),
   /** A member has crashed in the last 15 minutes. A warning if the crashes repeat. */
   "member-crashed": cause(["NOTICE", "WARNING"], "member-down"),
   /** A member has not caught up after more than one snapshot. */
@@ -115,19 +113,21 @@ export const PROBLEMS: Readonly<Record<ProblemCode, ProblemType>> = {
   connections: risk(["WARNING", "CRITICAL"], "runaway-client"),
 
   /** A disk has stopped completing writes. Critical if too few disks remain for a quorum. */
-  "disk-stalled": cause(["WARNING", "CRITICAL"], "stalled-disk", [...outage, ...notFollowing]),
+  "disk-stalled": cause(["WARNING", "CRITICAL"], "stalled-disk", notFollowing),
   /** WAL writes keep taking over 100 ms. */
   "slow-disk": cause(["WARNING"], "slow-disk", ["repeated-snapshots", "leader-changes"]),
   /** A member has waited for a CPU for over 15% of the last 30 s. */
   "cpu-starvation": cause(["WARNING"], "cpu-starvation", [
     ...cutOff,
-    "event-loop-stalls",
+
     "slow-disk",
   ]),
-  /** A member's event loop keeps stalling for over 250 ms. */
-  "event-loop-stalls": cause(["WARNING"], "runaway-client"),
   /** Clocks differ by more than 1 s. */
   "clock-skew": risk(["WARNING"], "clock-skew"),
+  /** A member advertises a new peer URL, and does not respond at the one in the member list. */
+  "member-moved": cause(["WARNING"], "network", cutOff),
+  /** A link passes small packets, but not large ones. */
+  "link-mtu": cause(["WARNING"], "network", cutOff),
   /** A member receives a peer's requests, but cannot reach it. */
   "link-one-way": cause(["WARNING"], "network", cutOff),
   /** Two running members cannot reach each other. */
@@ -143,7 +143,7 @@ export const PROBLEMS: Readonly<Record<ProblemCode, ProblemType>> = {
   "force-new-cluster": risk(["WARNING"], "unsafe-restart"),
   /** A member would fail to start with its current TLS files. */
   "tls-files-unusable": risk(["WARNING"], "unsafe-restart"),
-  /** A certificate is about to expire. A notice if it is a client's. */
+  /** A certificate is about to expire. A notice if it is a client's, or self-generated. */
   "certificate-expiry": risk(["NOTICE", "WARNING", "CRITICAL"], "certificates"),
   /** The last automatic backup failed, is overdue or cannot be checked. */
   "backup-failed": risk(["WARNING"], "backup-failed"),

@@ -74,7 +74,10 @@ function masked(text: string): string {
 const complete = startDemo();
 const [exitCode] = await within(complete.closed, "the demo to end", DEMO_TIMEOUT_MS);
 assert.equal(exitCode, 0);
-assert.match(complete.output, /== 1\. .*== 2\. .*== 3\. .*== 4\. .*All checks passed/s);
+assert.match(
+  complete.output,
+  /== 1\. .*== 2\. .*== 3\. .*== 4\. .*\nHEALTHY: .*All checks passed/s,
+);
 await assertCleanedUp(complete);
 
 // The README quotes the demo's status. A busy host can add problems, and change the first line.

@@ -293,13 +293,13 @@ async function monitor(): Promise<void> {
   const monitorField = (path: string): Promise<string> =>
     node.run(`kubectl get servicemonitor etcd --output jsonpath='{.spec.endpoints[0].${path}}'`);
   const job = await monitorField("relabelings[0].replacement");
-  // Two clusters report no leader, but this Helm release's rules must alert only for its own job.
+  // Two clusters cannot commit, but this Helm release's rules must alert only for its own job.
   const series = [job, "etcd/other/etcd"].flatMap((name) => [
     { series: `up{job="${name}"}`, values: "1x5" },
-    { series: `etcd_server_has_leader{job="${name}"}`, values: "0x5" },
+    { series: `quorate_caught_up{job="${name}"}`, values: "0x5" },
   ]);
   const firing = { labels: `{job="${job}"}`, value: 1 };
-  const expr = 'count by (job) (ALERTS{alertname="EtcdNoLeader", alertstate="firing"})';
+  const expr = 'count by (job) (ALERTS{alertname="EtcdWritesNotCommitting", alertstate="firing"})';
   const check = { expr, eval_time: "3m", exp_samples: [firing] };
   const tests = [{ interval: "1m", input_series: series, promql_expr_test: [check] }];
   writeFile("rules.test.json", JSON.stringify({ rule_files: ["rules.json"], tests }));

@@ -170,7 +170,12 @@ const STEPS: Readonly<Record<string, Step>> = {
     const sign = (name: string, days: number): string =>
       `cd ~/etcd-ca; openssl x509 -req -in ${name}.csr -CA ca.crt -CAkey ca.key -days ${days} \\
         -CAcreateserial -extfile ${name}.ext -out new.crt`;
-    await hosts.run("ca", `${sign(n3, 3)}; mv new.crt ${addressOf(n3)}:/etc/etcd/pki/${n3}.crt`);
+    // Only "openssl ca" can backdate a certificate, and a new one would count as short-lived.
+    const signOld = `cd ~/etcd-ca; : > index.txt
+      printf '%s\\n' '[old]' database=index.txt serial=old.srl policy=any '[any]' CN=supplied > old.cnf
+      openssl ca -batch -notext -config old.cnf -name old -cert ca.crt -keyfile ca.key -md sha256 \\
+        -rand_serial -outdir . -startdate 20200101000000Z -days 3 -in ${n3}.csr -extfile ${n3}.ext -out new.crt`;
+    await hosts.run("ca", `${signOld}; mv new.crt ${addressOf(n3)}:/etc/etcd/pki/${n3}.crt`);
     await cluster.expectStatus("DEGRADED", "certificates");
     await hosts.runRunbook("certificates", "Rotate the CA", "Renew certificates");
     await hosts.run("ca", `${sign("shop", 365)}; mv new.crt shop.crt`);

@@ -7,7 +7,7 @@
 
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
-import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -15,15 +15,15 @@ import { connect } from "node:tls";
 import { bytes } from "../../src/client/rpc/bytes.ts";
 import { Client } from "../../src/client/rpc/client.ts";
 import { AlarmAction, AlarmType } from "../../src/wire/generated/messages/rpc-maintenance.ts";
-import { killOnExit } from "../support/kill-on-exit.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
 import { Lcg } from "../support/mixed-load.ts";
 import { CertificateAuthority } from "../support/net/authority.ts";
 import { freePort } from "../support/ports.ts";
 import { type ClusterMember, ProcessCluster } from "../support/process-cluster.ts";
+import { Prometheus } from "../support/prometheus.ts";
 import { findRoot } from "../support/repository.ts";
 import { SEED } from "../support/seed.ts";
-import { atIntervals, until } from "../support/until.ts";
+import { until } from "../support/until.ts";
 
 const START_TIMEOUT_MS = 120_000;
 /** How long the healthy cluster is scraped before checking that no alert fires. */
@@ -36,9 +36,7 @@ const NOT_INJECTED = [
   "EtcdClockSkew",
   "EtcdConfigDrift",
   "EtcdCpuStarvation",
-  "EtcdDataMismatch",
   "EtcdDiskStalled",
-  "EtcdLeaderLeftBadDisk",
   "EtcdMemberQuarantined",
   "EtcdMemberRepaired",
   "EtcdMemberRestarting",
@@ -46,7 +44,6 @@ const NOT_INJECTED = [
   "EtcdMemoryHigh",
   "EtcdPeerLinkDown",
   "EtcdPeerLinkLossy",
-  "EtcdPeerLinkOneWay",
   "EtcdPeerLinkSlow",
   "EtcdRestartUnsafe",
   "EtcdThrottleLongLived",
@@ -56,36 +53,16 @@ const QUOTA = "--quota-backend-bytes=50000000";
 const random = new Lcg(SEED);
 const deploy = join(findRoot(), "deploy");
 const folder = mkdtempSync(join(tmpdir(), "quorate-monitoring-"));
-const port = await freePort();
 const tlsPort = await freePort();
 const cluster = await ProcessCluster.create(folder, Array(3).fill(OUR_ETCD));
 const client = new Client({ endpoints: cluster.endpoints });
 const ca = new CertificateAuthority(folder, "authority");
+const prometheus = new Prometheus(await freePort());
 const firedAlerts = new Set<string>();
-
-interface Sample {
-  readonly metric: Readonly<Record<string, string>>;
-  readonly value: readonly [number, string];
-}
-
-async function runQuery(query: string): Promise<Sample[]> {
-  const url = `http://127.0.0.1:${port}/api/v1/query?query=${encodeURIComponent(query)}`;
-  const response = (await (await fetch(url)).json()) as {
-    readonly error?: string;
-    readonly data?: { readonly result: Sample[] };
-  };
-  if (response.data === undefined) throw new Error(`${query}: ${response.error}`);
-  return response.data.result;
-}
-
-async function firing(): Promise<string[]> {
-  const alerts = await runQuery('ALERTS{alertstate="firing"}');
-  return [...new Set(alerts.map(({ metric }) => metric["alertname"]!))].sort();
-}
 
 /** Calls `worsen` repeatedly until the alert fires. */
 async function untilFiring(alert: string, fault: string, worsen = () => sleep(200)): Promise<void> {
-  const isFiring = async (): Promise<boolean> => (await firing()).includes(alert);
+  const isFiring = async (): Promise<boolean> => (await prometheus.firing()).includes(alert);
   await until(isFiring, {
     next: worsen,
     waitMs: ALERT_TIMEOUT_MS,
@@ -95,33 +72,13 @@ async function untilFiring(alert: string, fault: string, worsen = () => sleep(20
   console.log(`${fault}: ${alert}`);
 }
 
-function startPrometheus(): void {
-  const rules = readFileSync(join(deploy, "alerts.yml"), "utf8");
-  // Remove the `for` durations to save time. promtool tests them.
-  writeFileSync(join(folder, "alerts.yml"), rules.replace(/^ +for: .*\n/gm, ""));
-  const config = {
-    global: { scrape_interval: "2s", evaluation_interval: "1s" },
-    rule_files: ["alerts.yml"],
-    scrape_configs: [{ job_name: "etcd", static_configs: [{ targets: cluster.endpoints }] }],
-  };
-  // JSON is valid YAML.
-  writeFileSync(join(folder, "prometheus.yml"), JSON.stringify(config));
-  const flags = [
-    `--config.file=${folder}/prometheus.yml`,
-    `--storage.tsdb.path=${folder}/data`,
-    `--web.listen-address=127.0.0.1:${port}`,
-    "--log.level=warn",
-  ];
-  killOnExit(spawn("prometheus", flags, { stdio: ["ignore", "inherit", "inherit"] }));
-}
-
 /** Runs every dashboard query. Some return nothing on a healthy cluster. */
 async function checkDashboard(): Promise<void> {
   const text = readFileSync(join(deploy, "dashboard.json"), "utf8");
   const queries = [...text.matchAll(/"expr": (".*")/g)].map(([, query]) => JSON.parse(query!));
   const empty: string[] = [];
   for (const query of queries) {
-    if ((await runQuery(query.replaceAll("$job", "etcd"))).length === 0) empty.push(query);
+    if ((await prometheus.query(query.replaceAll("$job", "etcd"))).length === 0) empty.push(query);
   }
   console.log(`${queries.length} dashboard queries, of which these have no result:`);
   for (const query of empty) console.log(`  ${query}`);
@@ -194,32 +151,29 @@ async function slowRequests(member: ClusterMember): Promise<void> {
 
 async function changeLeaders(): Promise<void> {
   await untilFiring("EtcdFrequentLeaderChanges", "the leader changes repeatedly", async () => {
-    const [, next] = await leaderFirst();
-    await cluster.makeLeader(next!);
-    await sleep(1000);
+    const leader = await cluster.leader();
+    // A transfer would not count, so pause the leader for longer than the election timeout.
+    leader.signal("SIGSTOP");
+    await sleep(4000);
+    leader.signal("SIGCONT");
+    await cluster.untilHealthy(START_TIMEOUT_MS);
   });
 }
 
 async function partitionFollower(): Promise<void> {
-  const [leader, follower] = await leaderFirst();
-  const direct = new Client({ endpoints: [leader!.endpoint] });
+  const [, follower] = await leaderFirst();
   cluster.isolate(follower!);
-  await untilFiring(
-    "EtcdMemberLagging",
-    "a member is partitioned while clients write",
-    async () => {
-      await Promise.all(Array.from({ length: 500 }, () => direct.kv.put({ key: bytes("a") })));
-    },
-  );
-  await untilFiring("EtcdMemberWithoutLeader", "a member is partitioned from the leader");
   await untilFiring("EtcdMemberNotServing", "a member is partitioned from the leader");
-  direct.close();
   cluster.heal();
   await cluster.untilHealthy(START_TIMEOUT_MS);
 }
 
 /** These faults leave the cluster working. */
 async function injectWarningFaults(): Promise<void> {
+  // A projection raises an alert only if half of the quota is used.
+  for (let n = 0; n < 54; n++) {
+    await client.kv.put({ key: bytes(`/logs/${n}`), value: new Uint8Array(500_000) });
+  }
   const growth = new AbortController();
   const grown = grow(growth.signal);
   await slowDisk(cluster.members[2]!);
@@ -231,7 +185,6 @@ async function injectWarningFaults(): Promise<void> {
   issueCertificate(0.25);
   await untilFiring("EtcdCertificateExpiryImminent", "a certificate expires in six hours");
   await connectExpiringClient();
-  // This must come first, because an exhausted prefix quota would fire the same alert.
   await untilFiring("EtcdResourceExhaustionProjected", "data grows for ten minutes");
   await client.kv.put({ key: bytes("quorate.io/quotas//jobs/"), value: bytes(":1") });
   await client.kv.put({ key: bytes("/jobs/1"), value: bytes("") });
@@ -263,7 +216,6 @@ async function injectCriticalFaults(): Promise<void> {
   await untilFiring("EtcdMembersDown", "a member is killed");
   await cluster.members[2]!.stop();
   await untilFiring("EtcdNoQuorum", "a second member is killed");
-  await untilFiring("EtcdNoLeader", "the last member steps down");
   await untilFiring("EtcdWritesNotCommitting", "the last member has no quorum");
   await untilFiring("EtcdNoMemberServing", "the last member has no quorum");
   for (const member of cluster.members.slice(1)) {
@@ -281,16 +233,17 @@ try {
   cluster.members[0]!.start([QUOTA, secure, ...issueCertificate(100)]);
   for (const member of cluster.members.slice(1)) member.start([QUOTA]);
   await cluster.untilHealthy(START_TIMEOUT_MS);
-  startPrometheus();
-  const isScraped = async (): Promise<boolean> => {
-    return (await runQuery("sum(up)").catch(() => []))[0]?.value[1] === "3";
-  };
-  await until(isScraped, { ...atIntervals, what: "Prometheus to scrape three members" });
+  await prometheus.start({
+    folder,
+    targets: cluster.endpoints,
+    // Remove the `for` durations to save time. promtool tests them.
+    editRules: (rules) => rules.replace(/^ +for: .*\n/gm, ""),
+  });
   await client.kv.put({ key: bytes("a"), value: bytes("1") });
   await sleep(BASELINE_MS);
   // A busy host is slow, and may miss a scrape.
   const isQuiet = async (): Promise<boolean> =>
-    (await firing()).every((name) => /Slow|Stalls/.test(name));
+    (await prometheus.firing()).every((name) => /Slow|Stalls/.test(name));
   await until(isQuiet, { next: () => sleep(1000), what: "a healthy cluster without alerts" });
   console.log("a healthy cluster: no alert");
   await checkDashboard();

@@ -44,11 +44,6 @@ export const CRITICAL_ALERTS: Readonly<Record<string, Condition>> = {
     expr: 'avg by (job) (up{job=~".*etcd.*"}) <= 0.5',
     isMet: (pages, targetCount) => pages.length / targetCount <= 0.5,
   },
-  EtcdNoLeader: {
-    expr: "max by (job) (etcd_server_has_leader) == 0",
-    isMet: (pages) =>
-      pages.length > 0 && pages.every((page) => valuesOf(page, "etcd_server_has_leader ")[0] === 0),
-  },
 };
 
 /** Returns the alerts whose condition is met, given one scrape of every member. */

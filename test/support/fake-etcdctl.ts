@@ -24,6 +24,8 @@ export interface FakeSetup {
   /** Overrides `respond` and `isUp` for an endpoint. */
   readonly byEndpoint?: (endpoint: string) => Pick<FakeSetup, "respond" | "isUp">;
   readonly interrupted?: () => Promise<void>;
+  /** Lets the command run on a simulated clock. */
+  readonly time?: Pick<CtlDeps, "sleep" | "nowMs">;
   readonly isInputTerminal?: boolean;
   readonly isStderrTerminal?: boolean;
 }
@@ -71,6 +73,7 @@ export async function run(words: readonly string[], setup: FakeSetup = {}): Prom
     interrupted: setup.interrupted ?? (() => new Promise(() => {})),
     onStarted: () => {},
     nowMs: () => clock.monotonicMs(),
+    ...setup.time,
   };
   const code = await runEtcdctl(commandTree(), words, deps);
   const outBytes = console.output;

@@ -17,6 +17,7 @@ const ALERT_IS_MET = "a critical alert's condition is met while no write commits
 
 interface Outage {
   readonly sinceMs: number;
+  hasMetElection?: boolean;
   /** Becomes a violation if a request that is sent at `confirmAtMs` or later fails too. */
   suspicion?: { readonly confirmAtMs: number; readonly rule: string; readonly detail: string };
 }
@@ -68,6 +69,14 @@ export class OutageOracle {
   /** Called before a failure is recorded whose cause arose after the last status. */
   onNewCause(client: string): void {
     delete this.#clients.get(client)?.suspicion;
+  }
+
+  /** One election may follow a recovery that the client has missed. More are part of its outage. */
+  onLeaderChanged(client: string): void {
+    const outage = this.#clients.get(client);
+    if (outage?.suspicion === undefined || outage.hasMetElection) return;
+    outage.hasMetElection = true;
+    this.onNewCause(client);
   }
 
   /** Called when a client stops for good. */

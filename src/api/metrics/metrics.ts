@@ -5,13 +5,14 @@
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { Counter, type Family, Gauge } from "../../base/metrics.ts";
 import type { JobQueue } from "../../io/job-queue.ts";
+import { selectorText } from "../../server/admission/throttle-keys.ts";
 import type { Archiver } from "../../server/backup/archiver.ts";
 import type { Backups } from "../../server/backup/backups.ts";
 import type { Member } from "../../server/member/member.ts";
 import { prefixRows } from "../../server/usage/usage.ts";
 import { COLUMN_COUNT, Column } from "../../state/accounting/prefix-tree.ts";
 import { idText } from "../../state/members.ts";
-import type { PeerLink, Resource } from "../../wire/generated/messages/quorate.ts";
+import type { ClientSelector, PeerLink, Resource } from "../../wire/generated/messages/quorate.ts";
 import { PROBLEMS, type ResourceKind } from "../../wire/problem-table.ts";
 import { alarmName } from "../common/alarm-name.ts";
 import {
@@ -539,7 +540,14 @@ export function usageMetrics(member: Member): Metric[] {
     ...(backups === undefined ? [] : backupMetrics(backups)),
     ...(archiver === undefined ? [] : archiveMetrics(archiver)),
     ...gauges({
-      quorate_throttles_active: ["Number of active throttles.", () => throttles.active.length],
+      quorate_throttles_active: [
+        "Number of active throttles.",
+        (includeNames) =>
+          countByClient(
+            throttles.active.map(({ selector }) => selector),
+            includeNames,
+          ),
+      ],
       quorate_prefix_live_bytes: [
         "Size of the latest revisions of the keys under a prefix.",
         (includeNames) => prefixSamples(member, Column.LiveBytes, includeNames),
@@ -580,6 +588,18 @@ export function usageMetrics(member: Member): Metric[] {
   ];
 }
 
+/** A label per client lets an operator silence the alert about one client without the others. */
+function countByClient(clients: (ClientSelector | undefined)[], includeNames: boolean): Sample[] {
+  if (!includeNames || clients.length === 0) return [{ labels: {}, value: clients.length }];
+  const names = clients.map((client, at) =>
+    client && at < MAX_CLIENT_SERIES ? printable(selectorText(client)) : OTHER,
+  );
+  return [...new Set(names)].map((client) => ({
+    labels: { client },
+    value: names.filter((name) => name === client).length,
+  }));
+}
+
 const MEMORY_PRESSURE = { normal: 0, high: 1, exhausted: 2 } as const;
 
 function linkMetrics({ links, members, status }: Member): Metric[] {
@@ -605,9 +625,9 @@ function linkMetrics({ links, members, status }: Member): Metric[] {
       "1 if a peer has not responded for at least 5 seconds.",
       byPeer(({ silentMs }) => Number(silentMs > 0)),
     ],
-    quorate_peer_one_way: [
-      "1 if a peer is not responding although its own requests are arriving.",
-      byPeer(({ oneWay }) => Number(oneWay)),
+    quorate_peer_blocked: [
+      "1 if a peer is running, but the link to it works in one direction only or drops large packets.",
+      byPeer(({ oneWay, dropsLargePackets }) => Number(oneWay || dropsLargePackets)),
     ],
     quorate_peer_clock_offset_seconds: [
       "A peer's wall clock minus this member's. 0 if unknown or within the measurement error.",
@@ -647,11 +667,19 @@ function symptomMetrics({ health, lockouts, metrics: { requests } }: Member): Me
       ],
       quorate_locked_out_clients: [
         "Number of clients that this member used to accept and now keeps rejecting, up to 10.",
-        () => lockouts.list().length,
+        (includeNames) =>
+          countByClient(
+            lockouts.list().map(({ client }) => client),
+            includeNames,
+          ),
       ],
       quorate_restart_risks: [
         "Number of reasons why restarting this member would fail or split the cluster.",
         () => health.restartRisks().length,
+      ],
+      quorate_recent_lost_leaders: [
+        "Leader changes in the last 15 minutes that were not leadership transfers.",
+        () => health.lostLeaderCount,
       ],
       quorate_recent_crashes: [
         "How often this member has crashed or been killed in the last 15 minutes, since its last graceful restart.",

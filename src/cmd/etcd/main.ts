@@ -46,9 +46,11 @@ async function run(signals: StopSignals): Promise<void> {
   const loadedConfig = await loadConfig(configDeps);
   const { log } = loadedConfig;
   signals.logTo(log);
+  let recordExit: ((error: Error) => void) | undefined;
   process.on("uncaughtException", (error) => {
     // The member has already quarantined itself because of this error, so the process can continue.
     if (error instanceof CorruptionError && error.isContained) return;
+    recordExit?.(error);
     log.fatal("stopping after an unrecoverable error", {
       error: error.message,
       stacktrace: error.stack,
@@ -67,6 +69,9 @@ async function run(signals: StopSignals): Promise<void> {
   tuneJit();
   const host = {
     ...processHost(signals, log),
+    onOpened(record: typeof recordExit) {
+      recordExit = record;
+    },
     // The member restarts inside this process to recover from corruption or eviction. The restart
     // must not repeat --force-new-cluster, which would remove any members added since startup.
     restart: () =>
@@ -78,6 +83,8 @@ async function run(signals: StopSignals): Promise<void> {
       }),
   };
   async function launch(settings: LoadedConfig): Promise<void> {
+    // The previous member must not stay in memory during a restart.
+    recordExit = undefined;
     try {
       // Imported lazily to keep --version, --help and flag errors fast.
       const { start } = await import("../../daemon/start.ts");

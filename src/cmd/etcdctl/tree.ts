@@ -188,6 +188,13 @@ export function topLevelCommands(): Command<CtlSession>[] {
           load: async () => (await import("./commands/member.ts")).memberList,
         },
         {
+          name: "ok-to-stop",
+          arguments: "<memberName | memberID> [options]",
+          short: "Checks that the cluster keeps its quorum if a member stops now",
+          noAbbreviation: true,
+          load: async () => (await import("./commands/admin/ok-to-stop.ts")).okToStopCommand,
+        },
+        {
           name: "promote",
           arguments: "<memberID>",
           short: "Promotes a learner to a voting member",

@@ -4,6 +4,7 @@ import type { ComponentChildren } from "preact";
 import { shortDurationText } from "../../base/duration-text.ts";
 import { countOf, percentOf } from "../../base/english.ts";
 import { humanSize } from "../../base/human-size.ts";
+import { isWorking } from "../../wire/health-report.ts";
 import { alignSeries, recentSamples } from "../cluster-stats.ts";
 import { capitalize, formatCount, formatLatency, formatRounded } from "../format.ts";
 import {
@@ -102,7 +103,7 @@ function Tile(props: {
 function FaultToleranceTile({ health }: { readonly health: HealthReport }) {
   const tolerance = health.fault_tolerance ?? 0;
   const voters = (health.members ?? []).filter(({ role }) => role !== "learner");
-  const reachableCount = voters.filter(({ reachable }) => reachable).length;
+  const workingCount = voters.filter(isWorking).length;
   const isAtRisk = tolerance === 0 && voters.length > 1;
   return (
     <Tile
@@ -110,7 +111,7 @@ function FaultToleranceTile({ health }: { readonly health: HealthReport }) {
       value={tolerance < 0 ? "No quorum" : countOf(tolerance, "member")}
       severity={tolerance < 0 ? "critical" : isAtRisk ? "warning" : "healthy"}
     >
-      {reachableCount} of {countOf(voters.length, "voter")} reachable
+      {workingCount} of {countOf(voters.length, "voter")} working
     </Tile>
   );
 }

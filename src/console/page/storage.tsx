@@ -60,7 +60,6 @@ interface ForecastResponse {
   readonly window_ms?: Int64;
   readonly db_size?: Int64;
   readonly db_size_in_use?: Int64;
-  readonly db_size_quota?: Int64;
   readonly live_bytes?: Int64;
   readonly history_bytes?: Int64;
   readonly in_use_bytes_per_hour?: Int64;
@@ -122,7 +121,6 @@ export function StoragePage({ subpath }: { readonly subpath: string }) {
 function DatabaseFile({ forecast }: { readonly forecast: ForecastResponse }) {
   const [live, history] = [toNumber(forecast.live_bytes), toNumber(forecast.history_bytes)];
   const [inUse, fileSize] = [toNumber(forecast.db_size_in_use), toNumber(forecast.db_size)];
-  const quota = toNumber(forecast.db_size_quota);
   const segments = [
     { label: "Live data", bytes: live, color: "--series-1" },
     { label: "History", bytes: history, color: "--series-2" },
@@ -132,8 +130,7 @@ function DatabaseFile({ forecast }: { readonly forecast: ForecastResponse }) {
   return (
     <>
       <p>
-        <strong class="large">{humanSize(fileSize)}</strong>{" "}
-        {quota > 0 ? `of a ${humanSize(quota)} quota` : "with no quota"}
+        <strong class="large">{humanSize(fileSize)}</strong> on disk
       </p>
       <div class="stacked-bar" aria-hidden="true">
         {segments.map(({ label, bytes, color }) => (

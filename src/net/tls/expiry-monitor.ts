@@ -39,7 +39,7 @@ interface TrustedCa extends CaClients {
 }
 
 export interface CertificateExpiry {
-  readonly kind: "member" | "ca" | "client";
+  readonly kind: "member" | "self-signed" | "ca" | "client";
   /** "client" or "peer". */
   readonly port: string;
   /** The file, or the IP address of a client. */
@@ -47,6 +47,8 @@ export interface CertificateExpiry {
   /** For example "O=example, CN=etcd-ca". */
   readonly subject: string;
   readonly expiresUnixMs: number;
+  /** From this time on, the expiry is reported. */
+  readonly renewByUnixMs: number;
 }
 
 interface PemFile {
@@ -55,6 +57,7 @@ interface PemFile {
 }
 
 interface PortFiles {
+  readonly kind: "member" | "self-signed";
   readonly memberFiles: readonly PemFile[];
   readonly caFile: PemFile | undefined;
   readonly hasAllowedNames: boolean;
@@ -92,7 +95,7 @@ export class ExpiryMonitor {
   }
 
   /** Monitors a port's certificate files. Warns of upcoming expiry now, and then once a day. */
-  add(port: "client" | "peer", tls: TlsOptions): void {
+  add(port: "client" | "peer", tls: TlsOptions & { readonly isSelfSigned?: boolean }): void {
     const { certFile, keyFile, clientCertFile, clientKeyFile, trustedCaFile, crlFile } = tls;
     const paths = [certFile, keyFile, clientCertFile, clientKeyFile, trustedCaFile, crlFile];
     const files = new WatchedFiles(
@@ -132,10 +135,10 @@ export class ExpiryMonitor {
   /** Returns, for each file of each port, the certificate in use that expires first. */
   files(): CertificateExpiry[] {
     return [...this.#ports].flatMap(([port, files]) => {
-      const { memberFiles, caFile } = files.current();
+      const { kind, memberFiles, caFile } = files.current();
       const chains = memberFiles.map(({ certificates }) => certificates);
       const expiries = memberFiles.map(({ path }, at) =>
-        describeExpiry("member", port, path, byExpiry(chains[at]!)[0]),
+        describeExpiry(kind, port, path, byExpiry(chains[at]!)[0]),
       );
       if (caFile === undefined) return expiries;
       const bundle = caFile.certificates;
@@ -159,14 +162,14 @@ export class ExpiryMonitor {
     return [...new Set(messages)];
   }
 
-  /** Returns the earliest-expiring certificates of connected clients, earliest first. */
+  /** Returns the certificates of connected clients that need to be renewed first, in order. */
   clients(): CertificateExpiry[] {
     const earliest: CertificateExpiry[] = [];
     for (const { expiry } of this.#clients.values()) {
       const last = earliest[MAX_REPORTED_CLIENTS - 1];
-      if (last !== undefined && last.expiresUnixMs <= expiry.expiresUnixMs) continue;
+      if (last !== undefined && last.renewByUnixMs <= expiry.renewByUnixMs) continue;
       earliest[Math.min(earliest.length, MAX_REPORTED_CLIENTS - 1)] = expiry;
-      earliest.sort((a, b) => a.expiresUnixMs - b.expiresUnixMs);
+      earliest.sort((a, b) => a.renewByUnixMs - b.renewByUnixMs);
     }
     return earliest;
   }
@@ -248,9 +251,9 @@ export class ExpiryMonitor {
     this.#timer = this.#clock.after(DAY_MS, () => this.#warnDaily());
   }
 
-  #warn({ port, source, expiresUnixMs }: CertificateExpiry): void {
+  #warn({ port, source, expiresUnixMs, renewByUnixMs }: CertificateExpiry): void {
     const leftMs = expiresUnixMs - this.#clock.wallMs();
-    if (leftMs >= 1000 * THRESHOLDS.certificateWarningSeconds) return;
+    if (this.#clock.wallMs() < renewByUnixMs) return;
     const fields = { port, file: source, "not-after": new Date(expiresUnixMs).toISOString() };
     const days = Math.floor(leftMs / DAY_MS);
     if (days < 0) this.#log.warn("a TLS certificate has expired", fields);
@@ -259,12 +262,13 @@ export class ExpiryMonitor {
 }
 
 /** @throws Error if a file is unusable, with the message that startup would fail with */
-function readPortFiles(tls: TlsOptions): PortFiles {
+function readPortFiles(tls: TlsOptions & { readonly isSelfSigned?: boolean }): PortFiles {
   const { certFile, clientCertFile = "", trustedCaFile = "" } = tls;
   const { allowedCns = [], allowedHostnames = [] } = tls;
   // Without a CA file, `clientCertAuth` would load the system's CAs, which takes 100 ms.
   checkTlsFiles({ ...tls, clientCertAuth: false });
   return {
+    kind: tls.isSelfSigned ? "self-signed" : "member",
     memberFiles: [certFile, clientCertFile].filter((path) => path !== "").map(readPemFile),
     caFile: trustedCaFile === "" ? undefined : readPemFile(trustedCaFile),
     hasAllowedNames: allowedCns.length + allowedHostnames.length > 0,
@@ -286,5 +290,9 @@ function describeExpiry(
   certificate: X509Certificate | undefined,
 ): CertificateExpiry {
   const subject = subjectText(certificate);
-  return { kind, port, source, subject, expiresUnixMs: Date.parse(certificate?.validTo ?? "") };
+  const expiresUnixMs = Date.parse(certificate?.validTo ?? "");
+  const lifetimeMs = expiresUnixMs - Date.parse(certificate?.validFrom ?? "");
+  const { certificateWarningSeconds, certificateWarningRatio } = THRESHOLDS;
+  const marginMs = Math.min(1000 * certificateWarningSeconds, certificateWarningRatio * lifetimeMs);
+  return { kind, port, source, subject, expiresUnixMs, renewByUnixMs: expiresUnixMs - marginMs };
 }

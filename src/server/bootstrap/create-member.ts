@@ -389,10 +389,15 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     maintenance.scheduler,
     ...[autoJoin?.joinService, archiver, backups].filter((service) => service !== undefined),
   ];
+  const recordExit = (error: Error): void => {
+    // A write to a hung disk would keep the process from exiting.
+    if (!diskHealth.stall.isSuspected) events.recordExit(error);
+  };
   const lifecycle: Lifecycle = new Lifecycle({
     ...core,
     // The code that created this member receives its lifecycle callbacks, such as `onFatal`.
     owner: deps,
+    recordExit,
     services,
     tickMs: options.tickMs,
     reactions,
@@ -425,9 +430,13 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     stop: (done) => {
       // The quarantine and the repair have their own events.
       if (!status.isQuarantined) events.stop();
-      lifecycle.stop(done);
+      lifecycle.stop(() => {
+        events.flush();
+        done();
+      });
     },
     abandon: () => lifecycle.abandon(),
+    recordExit,
     id: memberId,
     clusterId,
     options,

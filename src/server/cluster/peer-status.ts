@@ -62,8 +62,6 @@ export type CopyState = "usable" | "disputed" | "outdated" | "quarantined" | "un
 export type CopyStates = (id: bigint) => CopyState;
 
 export class PeerStatus {
-  /** The highest index that any peer has reported as applied. */
-  highestAppliedIndex = 0;
   readonly #deps: PeerStatusDeps;
   readonly #lastContacts = new Map<bigint, PeerContact>();
 
@@ -93,6 +91,16 @@ export class PeerStatus {
   /** True if some peer is known to run etcd. */
   get hasEtcdPeer(): boolean {
     return [...this.#lastContacts.keys()].some((id) => this.runsEtcd(id));
+  }
+
+  /** The highest index that a peer has applied. An old report may be from another history. */
+  get highestAppliedIndex(): number {
+    const sinceMs = this.#deps.clock.monotonicMs() - MAX_REPORT_GAP_MS;
+    let index = 0;
+    for (const { atMs, report } of this.#lastContacts.values()) {
+      if (atMs > sinceMs) index = Math.max(index, report?.appliedIndex ?? 0);
+    }
+    return index;
   }
 
   /** Returns the indexes from which the peers have recently asked this member to keep its WAL. */
@@ -203,15 +211,15 @@ export class PeerStatus {
     });
     const isError = response instanceof PeerError;
     if (isError && response.kind !== "unsupported") return response;
+    // Any HTTP server can respond with 404 as etcd does. Only a Raft stream proves who it is.
+    if (isError && this.#deps.network.activeSinceMs(peer.id) === undefined) {
+      return new PeerError("wrong-member", "a server responds, but accepts no Raft connection");
+    }
     const contact = {
       atMs: this.#deps.clock.monotonicMs(),
       report: isError ? undefined : response,
     };
     this.#lastContacts.set(peer.id, contact);
-    this.highestAppliedIndex = Math.max(
-      this.highestAppliedIndex,
-      contact.report?.appliedIndex ?? 0,
-    );
     return contact;
   }
 }

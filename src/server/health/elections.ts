@@ -6,7 +6,7 @@ import type { Clock } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { MemberOptions } from "../options.ts";
 
-const WINDOW_MS: number = THRESHOLDS.leaderChangesWindowMinutes * 60_000;
+const WINDOW_MS: number = THRESHOLDS.recentMinutes * 60_000;
 
 interface ElectionsDeps {
   readonly clock: Clock;

@@ -9,7 +9,10 @@
 import { minOf } from "../../base/lists.ts";
 import type { Clock } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
+import type { ProgressStatus } from "../../raft/ready.ts";
 import type { FollowerLag } from "../../wire/generated/messages/quorate.ts";
+import type { MemberOptions } from "../options.ts";
+import { isLongWait } from "./wait-monitor.ts";
 
 /**
  * Beyond this many samples, neighbors are merged. That can overstate the lag of a member that is
@@ -20,6 +23,7 @@ const MAX_SAMPLES = 512;
 interface FollowerLagDeps {
   readonly clock: Pick<Clock, "monotonicMs">;
   readonly raft: Pick<Raft, "isLeader" | "term" | "commit" | "lastIndex" | "status">;
+  readonly options: Pick<MemberOptions, "tickMs">;
   readonly memberId: bigint;
 }
 
@@ -27,6 +31,7 @@ export class FollowerLagMeter {
   readonly #deps: FollowerLagDeps;
   /** The term in which this member took the samples as the leader. */
   #term = 0;
+  #electedMs = 0;
   /** It is not known when the entries up to this index were committed. */
   #baseIndex = 0;
   /** The entries up to `index` and after the previous sample were committed from `atMs` on. */
@@ -42,6 +47,7 @@ export class FollowerLagMeter {
     if (!raft.isLeader) return;
     if (raft.term !== this.#term) {
       this.#term = raft.term;
+      this.#electedMs = clock.monotonicMs();
       this.#baseIndex = raft.lastIndex;
       this.#samples = [];
     }
@@ -53,27 +59,34 @@ export class FollowerLagMeter {
 
   /** Returns the members whose lag is known. Empty unless this member is the leader. */
   report(): FollowerLag[] {
-    const { clock, raft } = this.#deps;
-    if (!raft.isLeader || raft.term !== this.#term) return [];
-    const nowMs = clock.monotonicMs();
-    return this.#measurableMembers().map(([memberId, match]) => {
-      const oldestMissing = this.#samples.find(({ index }) => index > match);
-      return { memberId, lagMs: Math.round(nowMs - (oldestMissing?.atMs ?? nowMs)) };
-    });
+    return this.#followers()
+      .filter(([, { match }]) => match >= this.#baseIndex)
+      .map(([memberId, { match }]) => ({ memberId, lagMs: this.#lagMs(match) }));
   }
 
-  #matchIndexes(): [id: bigint, match: number][] {
+  /** Returns the members that have long been silent, or been missing a committed entry. */
+  notReplicatingTo(): bigint[] {
+    const { tickMs } = this.#deps.options;
+    return this.#followers().flatMap(([id, { match, inactiveTicks }]) =>
+      isLongWait(Math.max(this.#lagMs(match), inactiveTicks * tickMs)) ? id : [],
+    );
+  }
+
+  /** If the lag is unknown, returns the age of the term. */
+  #lagMs(match: number): number {
+    const nowMs = this.#deps.clock.monotonicMs();
+    const oldestMissingMs = this.#samples.find(({ index }) => index > match)?.atMs ?? nowMs;
+    return Math.round(nowMs - (match < this.#baseIndex ? this.#electedMs : oldestMissingMs));
+  }
+
+  #followers(): [id: bigint, progress: ProgressStatus][] {
     const { raft, memberId } = this.#deps;
-    const others = [...raft.status().progress].filter(([id]) => id !== memberId);
-    return others.map(([id, { match }]) => [id, match]);
-  }
-
-  #measurableMembers(): [id: bigint, match: number][] {
-    return this.#matchIndexes().filter(([, match]) => match >= this.#baseIndex);
+    if (raft.term !== this.#term) return [];
+    return [...raft.status().progress].filter(([id]) => id !== memberId);
   }
 
   #dropStoredSamples(): void {
-    const matches = this.#matchIndexes().map(([, match]) => match);
+    const matches = this.#followers().map(([, { match }]) => match);
     const stored = minOf(matches, this.#deps.raft.commit);
     this.#baseIndex = Math.max(this.#baseIndex, stored);
     this.#samples = this.#samples.filter(({ index }) => index > stored);

@@ -7,8 +7,11 @@ import { inspect } from "node:util";
 import { DAY_MS, MINUTE_MS } from "../../../test/simulation/features/status.ts";
 import { interceptPeerMethod } from "../../../test/simulation/roles.ts";
 import { TestCluster } from "../../../test/simulation/test-cluster.ts";
+import { FakeStream } from "../../../test/support/fake-call.ts";
 import { PeerError } from "../../io/peer-error.ts";
 import { Errors } from "../../wire/errors.ts";
+import { encodeLeaseKeepAliveRequest } from "../../wire/generated/messages/rpc-lease.ts";
+import { Paths } from "../../wire/generated/services.ts";
 import { settingDifferences } from "../../wire/health-report.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { THROTTLE_PREFIX } from "../admission/throttle-keys.ts";
@@ -95,7 +98,14 @@ test("a member that responds but has no leader is a problem", () => {
   const [m1, m2, m3] = report.members;
   const { problems, faultTolerance } = evaluateCluster({
     ...report,
-    members: [m1!, m2!, { ...m3!, report: { ...m3!.report!, leaderId: 0n } }],
+    members: [
+      m1!,
+      m2!,
+      {
+        ...m3!,
+        report: { ...m3!.report!, leaderId: 0n, waits: { ...m3!.report!.waits!, commitMs: 6000 } },
+      },
+    ],
     uptimeMs: DAY_MS,
     alarms: [],
     leaderChanges: 0,
@@ -103,7 +113,7 @@ test("a member that responds but has no leader is a problem", () => {
   });
   assert.deepEqual(
     problems.map(({ summary }) => summary),
-    ["m3 is running but has no leader"],
+    ["m3 is not committing writes"],
   );
   assert.equal(faultTolerance, 0);
 });
@@ -157,7 +167,12 @@ test("a follower that is not receiving entries reports its own lag", () => {
 
 test("only administrators see clients, and only authenticated users see addresses", () => {
   const cluster = TestCluster.started({ size: 3, status: true });
-  const client = { subject: "CN=payroll", source: "10.0.0.21", expiresUnixMs: cluster.wallMs };
+  const client = {
+    subject: "CN=payroll",
+    source: "10.0.0.21",
+    expiresUnixMs: cluster.wallMs,
+    renewByUnixMs: 0,
+  };
   cluster.status.setStats({ certificates: [{ kind: "client", ...client }] });
   cluster.put(cluster.member(1), `${THROTTLE_PREFIX}user=payroll`, "rate=0");
   assert.ok(cluster.awaitResponses() && cluster.awaitApplied());
@@ -182,7 +197,12 @@ test("only administrators see clients, and only authenticated users see addresse
 
 test("an unauthenticated client sees no certificate subjects", () => {
   const cluster = TestCluster.started({ size: 1, status: true });
-  const member = { subject: "CN=db1.corp", source: "/pki/m.crt", expiresUnixMs: cluster.wallMs };
+  const member = {
+    subject: "CN=db1.corp",
+    source: "/pki/m.crt",
+    expiresUnixMs: cluster.wallMs,
+    renewByUnixMs: 0,
+  };
   cluster.status.setStats({ certificates: [{ kind: "member", ...member }] });
   assert.match(cluster.report(1, "user").summary, /db1\.corp/);
   assert.match(cluster.report(1, "unauthenticated").summary, /^the certificate expired/);
@@ -268,14 +288,6 @@ test("failed requests stop counting after about a minute", () => {
   cluster.world.runFor(50_000);
   assert.equal(cluster.report(1).summary, "10% of reads failed in the last minute.");
   cluster.world.runFor(25_000);
-  assert.equal(cluster.report(1).status, "HEALTHY");
-});
-
-test("a single stall is not reported", () => {
-  const cluster = TestCluster.started({ size: 1, status: true });
-  cluster.world.runFor(6 * MINUTE_MS);
-  cluster.status.setStats({ longestStallMs: 3000 });
-  cluster.world.runFor(MINUTE_MS);
   assert.equal(cluster.report(1).status, "HEALTHY");
 });
 
@@ -368,7 +380,9 @@ test("only administrators see paths, and the errors of locked-out clients", () =
   const source = "/secret/data/fixtures/peer/cert.pem";
   cluster.status.setStats({
     disks,
-    certificates: [{ kind: "member", subject: "", source, expiresUnixMs: cluster.wallMs }],
+    certificates: [
+      { kind: "member", subject: "", source, expiresUnixMs: cluster.wallMs, renewByUnixMs: 0 },
+    ],
     restartRisks: [{ kind: "tls-files", error: `open ${source}` }],
   });
   const { lockouts, health } = cluster.member(1);
@@ -433,4 +447,38 @@ test("a member whose few writes all fail is reported until one succeeds promptly
   assert.equal(summaryAfter(Errors.Timeout), "m2 is failing its clients' writes.");
   assert.match(summaryAfter(/* error */ null, 2000), /m2 is failing/);
   assert.match(summaryAfter(/* error */ null), /can tolerate/);
+});
+
+test("an old report of a higher index does not make a member lag forever", () => {
+  const cluster = TestCluster.started({ size: 3, status: true });
+  const { health } = cluster.member(3);
+  const localReport = health.localReport.bind(health);
+  health.localReport = () => ({ ...localReport(), appliedIndex: 1e6 });
+  cluster.report(1);
+  cluster.kill(3);
+  cluster.world.runFor(30_000);
+  assert.equal(cluster.member(1).health.waits().applyMs, 0);
+});
+
+test("a job that stops renewing its lease is no problem", () => {
+  const cluster = TestCluster.started({ size: 1, status: true });
+  cluster.grant(cluster.member(1), 7n, 10);
+  assert.ok(cluster.awaitResponses());
+  const stream = cluster.api(1).open(Paths.Lease.LeaseKeepAlive, new FakeStream(() => {}));
+  const renewal = encodeLeaseKeepAliveRequest({ id: 7n });
+  for (let count = 0; count < 25; count++) {
+    stream.onMessage(renewal, 0, renewal.length);
+    cluster.world.runFor(3000);
+  }
+  cluster.world.runFor(40_000);
+  assert.deepEqual(cluster.report(1).problems, []);
+});
+
+test("a graceful shutdown is not taken for a crash, even if other events are being written", () => {
+  const cluster = TestCluster.started({ size: 1, status: true });
+  for (let count = 0; count < 5; count++) cluster.member(1).events.record("backup", "busy");
+  cluster.stop(1);
+  cluster.start(1);
+  assert.ok(cluster.awaitReady());
+  assert.deepEqual(cluster.report(1).problems, []);
 });

@@ -9,7 +9,6 @@
 //
 // Members exchange their reports through cluster/peer-status.ts.
 
-import { assert } from "../../base/assert.ts";
 import { ETCD_VERSION, PRODUCT_VERSION } from "../../base/etcd-version.ts";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import { STEP_US, type Steps } from "../../base/job.ts";
@@ -78,19 +77,11 @@ import type { WaitMonitor } from "./wait-monitor.ts";
 const PROBE_CACHE_MS = 1000;
 /** Requests within this time share one report, because 1,000 reports take about 500 ms to build. */
 const REPORT_CACHE_MS = 100;
-/** A peer whose report is older than this is unreachable, even if it answers the link probes. */
-const MAX_REPORT_AGE_MS = 30_000;
 /** A backup is overdue after two intervals, plus the time that a large one may take. */
 const BACKUP_OVERDUE_INTERVALS = 2;
 const MAX_BACKUP_DURATION_MS: number = 60 * 60_000;
-/** Latencies are the median over this window, so that a single spike is not reported. */
-const LATENCY_WINDOW_MINUTES = 10;
-/** A median latency is reported only with at least this many samples, which take five minutes. */
-const MIN_LATENCY_SAMPLES = 30;
 /** Inodes rarely run out, so they are reported only from this usage on. */
 const MIN_INODE_RATIO = 0.5;
-
-assert(MAX_REPORT_GAP_MS < MAX_REPORT_AGE_MS, "a peer's report expires between two polls");
 
 /** The state of automatic backups; see `Backups`. */
 interface BackupStatus {
@@ -110,7 +101,7 @@ export interface HealthSources {
   readonly snapshots: Pick<SnapshotSubsystem, "report">;
   readonly maintenance: Pick<MaintenanceSubsystem, "report">;
   readonly usage: Pick<UsageMonitor, "timeSeries" | "currentSizes" | "uptimeMs">;
-  readonly events: Pick<EventLog, "timesOf" | "list">;
+  readonly events: Pick<EventLog, "timesOf" | "list" | "exitReason">;
   readonly lockouts: Pick<Lockouts, "list">;
   readonly backups: BackupStatus | undefined;
   readonly archiver?: { health(): ArchiveHealth } | undefined;
@@ -133,7 +124,7 @@ interface HealthDeps extends HealthSources {
   readonly metrics: Pick<ServerMetrics, "requests">;
   readonly waits: Pick<WaitMonitor, "report" | "isCaughtUp">;
   readonly links: Pick<LinkMonitor, "report" | "isResponding">;
-  readonly followerLag: Pick<FollowerLagMeter, "report">;
+  readonly followerLag: Pick<FollowerLagMeter, "report" | "notReplicatingTo">;
   readonly starvation: Pick<StarvationMeter, "starvedRatio">;
   readonly elections: Pick<Elections, "leaderId" | "unplannedCount">;
   /** Random, and different after every startup. */
@@ -252,7 +243,7 @@ export class Health {
     for (const [id, response] of responses) {
       if (isContact(response) || response.kind !== "timeout") continue;
       const last = peerStatus.lastContact(id);
-      const isRecent = last !== undefined && startedMs - last.atMs < MAX_REPORT_AGE_MS;
+      const isRecent = last !== undefined && startedMs - last.atMs < MAX_REPORT_GAP_MS;
       if (isRecent && links.isResponding(id, startedMs)) responses.set(id, last);
     }
     return responses;
@@ -284,9 +275,10 @@ export class Health {
       peerPortAdmitsClients:
         stats?.peerPortAdmitsClients === true && this.#deps.state.authStore.isEnabled,
       mostConnectedAddress: stats?.mostConnectedAddress ?? "",
-      longestStallMs: this.#medianMs("longest_stall_us"),
       links: this.#deps.links.report(),
       followerLags: this.followerLags(),
+      notReplicatingTo: this.#deps.followerLag.notReplicatingTo(),
+      exitReason: this.#deps.events.exitReason,
       starvedPercent: Math.floor(100 * this.#deps.starvation.starvedRatio),
       backup: this.backup(),
       evictedDataPaths: this.#evictedDataPaths(),
@@ -309,6 +301,10 @@ export class Health {
     return this.#deps.waits.report();
   }
 
+  get lostLeaderCount(): number {
+    return this.#deps.elections.unplannedCount;
+  }
+
   get isCaughtUp(): boolean {
     return this.#deps.waits.isCaughtUp;
   }
@@ -325,7 +321,7 @@ export class Health {
   recentCrashes(): ClusterEvent[] {
     const { events, clock } = this.#deps;
     const nowMs = Math.round(clock.wallMs());
-    const sinceMs = nowMs - 60_000 * THRESHOLDS.restartsWindowMinutes;
+    const sinceMs = nowMs - 60_000 * THRESHOLDS.recentMinutes;
     const startups = events.list().filter(({ kind }) => kind === "startup");
     return startups
       .slice(startups.findLastIndex(({ failed }) => !failed) + 1)
@@ -442,8 +438,6 @@ export class Health {
       const expectedIndex = isLocal ? newestIndex : commitIndex;
       const isStale = report === undefined || (last !== undefined && last.atMs < startedMs);
       const lag = isStale ? this.#matchLag(id) : expectedIndex - report.appliedIndex;
-      // A stale report without a leader may date from a past election, so use our own leader ID.
-      const hasStaleLeaderId = reachable && isStale && report?.leaderId === 0n;
       const sample = comparison.samples.get(id);
       const isDisputed = reachable && report !== undefined && report.disputedBy.length > 0;
       return {
@@ -457,7 +451,7 @@ export class Health {
         probeError: response instanceof PeerError ? printable(response.message) : "",
         probeErrorKind: response instanceof PeerError ? response.kind : "",
         raftConnected: isLocal || network.activeSinceMs(id) !== undefined,
-        lastContactMs: reachable ? 0 : silentMs,
+        lastContactMs: isLocal ? 0 : silentMs,
         etcdVersion: printable(report?.etcdVersion ?? this.#goEtcdVersions.get(id) ?? ""),
         raftLag: reachable && lag !== undefined ? Math.max(0, lag) : -1,
         revision: sample?.revision ?? 0,
@@ -465,7 +459,7 @@ export class Health {
         comparedIndex: sample?.index ?? 0,
         // A member's own report of a dispute may be older than a comparison that has decided it.
         diverged: comparison.suspects.has(id) || (isDisputed && !comparison.isDecided),
-        report: hasStaleLeaderId ? { ...report, leaderId: elections.leaderId } : report,
+        report,
       };
     });
   }
@@ -479,13 +473,6 @@ export class Health {
     const { commit, progress } = this.#deps.raft.status();
     const match = progress.get(id)?.match;
     return match === undefined ? undefined : commit - match;
-  }
-
-  /** Returns 0 if there are too few samples. */
-  #medianMs(series: "longest_stall_us"): number {
-    const values = this.#deps.usage.timeSeries.recent(series, LATENCY_WINDOW_MINUTES);
-    if (values.length < MIN_LATENCY_SAMPLES) return 0;
-    return Math.round(values.sort((a, b) => a - b)[values.length >> 1]! / 1000);
   }
 
   #resources(stats: ProcessStats | undefined): Resource[] {
@@ -581,12 +568,12 @@ export class Health {
 }
 
 function certificateOf(inUse: ProcessStats["certificates"][number], nowMs: number): Certificate {
-  const { kind, subject, source, expiresUnixMs } = inUse;
+  const { kind, subject, source, expiresUnixMs, renewByUnixMs } = inUse;
   const leftSeconds = (expiresUnixMs - nowMs) / 1000;
   let severity = leftSeconds < THRESHOLDS.certificateCriticalSeconds ? "CRITICAL" : "WARNING";
-  // One client's certificate does not endanger the cluster.
-  if (kind === "client") severity = "NOTICE";
-  if (!(leftSeconds < THRESHOLDS.certificateWarningSeconds)) severity = "";
+  // A client's certificate affects only that client, and peers do not verify self-signed ones.
+  if (kind === "client" || kind === "self-signed") severity = "NOTICE";
+  if (!(nowMs >= renewByUnixMs)) severity = "";
   return { kind, subject: printable(subject), source: printable(source), expiresUnixMs, severity };
 }
 

@@ -25,7 +25,10 @@ const MIN_RETRANSMISSION_MS = 180;
  * for two other periodic requests.
  */
 const MAX_NORMAL_ROUND_TRIPS = 3.5;
-/** Statistics cover this many of the latest samples, and need more than half of them. */
+/**
+ * Statistics cover this many of the latest samples, and need more than half of them.
+ * @fixed fewer samples are no evidence
+ */
 const SAMPLE_COUNT = 9;
 /** Covers the rounding of two wall clocks to milliseconds. */
 const CLOCK_ROUNDING_MS = 2;
@@ -69,6 +72,10 @@ export class LinkHistory {
   heardAtMs: number = Number.NEGATIVE_INFINITY;
   /** The number of failed probes. It selects the peer URL, so that each failure tries the next. */
   failureCount = 0;
+  /** The number of consecutive large probes that have timed out, each after a prompt small one. */
+  largeFailureCount = 0;
+  /** From the peer's latest probe. */
+  unregisteredUrls: string[] = [];
   /** When the oldest unanswered probe was sent. */
   #waitingSince: Instant | undefined;
   #lastResponse: { readonly atMs: number; readonly response: ProbeResponse } | undefined;
@@ -99,7 +106,9 @@ export class LinkHistory {
 
   onSent(sent: Instant): void {
     this.#waitingSince ??= sent;
-    this.#wasHeardWhenSent = sent.atMs - this.heardAtMs < HEARD_WITHIN_MS;
+    // A probe from before the silence may be the last one of a process that has since stopped.
+    const sinceMs = Math.max(this.#waitingSince.atMs, sent.atMs - HEARD_WITHIN_MS);
+    this.#wasHeardWhenSent = this.heardAtMs > sinceMs;
   }
 
   onFailed(): void {
@@ -163,6 +172,8 @@ export class LinkHistory {
     const responsiveMs = isSilent ? 0 : now.atMs - (this.#responsiveSinceMs ?? now.atMs);
     return {
       memberId,
+      dropsLargePackets: responsiveMs > 0 && this.largeFailureCount > SAMPLE_COUNT / 2,
+      unregisteredUrls: this.unregisteredUrls,
       roundTripUs: hasMedian ? Math.round(1000 * sortedMs[(sortedMs.length - 1) >> 1]!) : 0,
       disruptions: disruptions.length,
       longestDisruptionMs: Math.round(

@@ -27,6 +27,9 @@ const PROBE_TIMEOUT_MS = 3000;
  * keep the connection of the periodic requests open (net/peer/http-client.ts).
  */
 const RELAXED_INTERVAL_MS = 3000;
+/** @fixed it must exceed a jumbo frame, but fit into TCP's initial congestion window. */
+const LARGE_PROBE_BYTES = 10_000;
+const LARGE_PROBE_INTERVAL_MS = 12_000;
 /** A lost heartbeat arrives with the next one at the earliest, which is a gap of two intervals. */
 const MAX_HEARTBEAT_GAP_TICKS = 1.8;
 
@@ -41,7 +44,7 @@ interface LinkMonitorDeps {
   readonly tasks: TaskScope;
   readonly network: Pick<Network, "request">;
   readonly members: Pick<Members, "all" | "find">;
-  readonly options: Pick<MemberOptions, "tickMs">;
+  readonly options: Pick<MemberOptions, "tickMs" | "peerUrls">;
   readonly memberId: bigint;
   readonly clusterId: bigint;
   readonly starvation: Pick<StarvationMeter, "unresponsiveMs" | "responsiveMs">;
@@ -80,10 +83,13 @@ export class LinkMonitor {
     this.#links.get(senderId)?.onHeartbeat(this.#deps.clock.monotonicMs());
   }
 
-  handleProbe({ senderId, respond }: IncomingCall<"Probe">): void {
+  handleProbe({ senderId, request, respond }: IncomingCall<"Probe">): void {
     const { atMs, wallMs, unresponsiveMs } = this.#now();
     const link = senderId === undefined ? undefined : this.#links.get(senderId);
-    if (link !== undefined) link.heardAtMs = atMs;
+    if (link !== undefined) {
+      link.heardAtMs = atMs;
+      link.unregisteredUrls = request.unregisteredUrls;
+    }
     respond({
       wallMs: Math.round(wallMs),
       uptimeMs: Math.round(atMs - this.#startedMs),
@@ -108,11 +114,23 @@ export class LinkMonitor {
     const { clock, members, options } = this.#deps;
     const newHistory = () => new LinkHistory(MAX_HEARTBEAT_GAP_TICKS * options.tickMs);
     this.#links.set(id, newHistory());
+    let largeDueMs = 0;
     try {
       yield* sleep(clock, this.#intervalMs);
       for (let peer = members.find(id); peer !== undefined; peer = members.find(id)) {
+        const sentMs = clock.monotonicMs();
         const link = yield* this.#probe(peer, this.#links.get(id) ?? newHistory());
         this.#links.set(id, link);
+        // A timeout says something about the size only if a small probe has just been much faster.
+        const isPrompt = clock.monotonicMs() - sentMs < PROBE_INTERVAL_MS / 4;
+        if (link !== undefined && isPrompt && sentMs >= largeDueMs) {
+          const result = yield* this.#send(peer, link, "large");
+          const isLost = result instanceof PeerError && result.kind === "timeout";
+          link.largeFailureCount = isLost ? link.largeFailureCount + 1 : 0;
+          // A timeout has already taken as long as the interval.
+          if (isLost) continue;
+          largeDueMs = sentMs + LARGE_PROBE_INTERVAL_MS;
+        }
         yield* this.#awaitNextProbe(link);
       }
     } finally {
@@ -135,17 +153,10 @@ export class LinkMonitor {
   /**
    * Adds one probe to `link`. Returns undefined if it fails for a reason other than the network.
    */
-  *#probe({ id, peerUrls: urls }: MemberRecord, link: LinkHistory): Task<LinkHistory | undefined> {
+  *#probe(peer: MemberRecord, link: LinkHistory): Task<LinkHistory | undefined> {
     const sent = this.#now();
     link.onSent(sent);
-    const url = urls[link.failureCount % urls.length] ?? "";
-    const response = yield* callPeer(this.#deps, {
-      peer: { id, peerUrls: [url] },
-      method: "Probe",
-      request: {},
-      timeoutMs: PROBE_TIMEOUT_MS,
-      isPeriodic: true,
-    });
+    const response = yield* this.#send(peer, link, "small");
     if (response instanceof PeerError) {
       if (!response.isUnreachable) return undefined;
       link.onFailed();
@@ -155,6 +166,24 @@ export class LinkMonitor {
       link.onResponse(sent, this.#now(), response);
     }
     return link;
+  }
+
+  #send({ id, peerUrls: urls }: MemberRecord, link: LinkHistory, size: "small" | "large") {
+    const { members, memberId, options } = this.#deps;
+    const { peerUrls = [] } = options;
+    // The flag is not needed after the first startup, so its default says nothing.
+    const known = ["http://localhost:2380", ...(members.find(memberId)?.peerUrls ?? [])];
+    const hasMoved = !peerUrls.some((url) => known.includes(url));
+    return callPeer(this.#deps, {
+      peer: { id, peerUrls: [urls[link.failureCount % urls.length] ?? ""] },
+      method: "Probe",
+      request: {
+        padding: new Uint8Array(size === "large" ? LARGE_PROBE_BYTES : 0),
+        unregisteredUrls: hasMoved ? peerUrls : [],
+      },
+      timeoutMs: size === "large" ? PROBE_INTERVAL_MS : PROBE_TIMEOUT_MS,
+      isPeriodic: true,
+    });
   }
 
   #now(): Instant {

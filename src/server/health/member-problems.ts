@@ -33,15 +33,20 @@ export function repairedProblems(cluster: Cluster): KnownProblem[] {
 export function crashProblems(cluster: Cluster): KnownProblem[] {
   const total = cluster.members.reduce((sum, { report }) => sum + (report?.recentCrashes ?? 0), 0);
   return cluster.reporting.flatMap((member) => {
-    const { recentCrashes } = member.report;
+    const { recentCrashes, exitReason } = member.report;
     if (recentCrashes === 0) return [];
     // A power failure ends every member once, whereas a bug may hit a different member each time.
     const isRepeating = recentCrashes > 1 && total > THRESHOLDS.restartsWarningCount;
     return newProblem("member-crashed", {
       severity: isRepeating ? "WARNING" : "NOTICE",
       memberId: member.id,
-      summary: `${displayName(member)} crashed or was killed ${countOf(recentCrashes, "time")} in the last ${THRESHOLDS.restartsWindowMinutes} minutes`,
-      details: ["A graceful restart resets this count."],
+      summary: `${displayName(member)} crashed or was killed ${countOf(recentCrashes, "time")} in the last ${THRESHOLDS.recentMinutes} minutes`,
+      details: [
+        exitReason === ""
+          ? "It recorded no error, which points to SIGKILL, the OOM killer, a failed disk or a power failure."
+          : `It last exited on an error: ${printable(exitReason)}.`,
+        "A graceful restart resets this count.",
+      ],
       checks: serviceChecks(cluster, member, "logs"),
     });
   });

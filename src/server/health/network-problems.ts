@@ -1,4 +1,4 @@
-// The rule for links between members that are down, one-way, lossy or slow. Its evidence is every
+// The rule for links between members that are blocked, lossy or slow. Its evidence is every
 // member's recent probes of its peers (link-history.ts).
 //
 // A fault in one host's network affects several links, and not all in the same way at every moment.
@@ -15,7 +15,7 @@ import { DISRUPTION_WINDOW_MS, SILENCE_LIMIT_MS } from "./link-history.ts";
 import { type Cluster, namesOf, onHost } from "./observation.ts";
 
 /** If links differ, the first of these kinds names the problem. */
-const KINDS = ["one-way", "down", "lossy", "slow"] as const;
+const KINDS = ["mtu", "one-way", "down", "lossy", "slow"] as const;
 type Kind = (typeof KINDS)[number];
 
 /** What the probes that `from` sends to `to` have found. */
@@ -27,6 +27,7 @@ interface Impairment {
 }
 
 const CONDITIONS: Readonly<Record<Kind, string>> = {
+  mtu: "passes only small packets",
   "one-way": "works in one direction only",
   down: "is down",
   lossy: "is losing packets or flapping",
@@ -34,9 +35,10 @@ const CONDITIONS: Readonly<Record<Kind, string>> = {
 };
 
 const CAUSES: Readonly<Record<Kind, string>> = {
+  mtu: "The usual cause is an interface whose MTU is larger than the path allows, as in a tunnel or an overlay network.",
   "one-way":
     "The members are running, and the cause is not known. Check their peer URLs and allowed certificate names, and then firewall rules, routes and the MTU.",
-  down: "The members are running, and the cause is not known. Check their peer URLs and allowed certificate names, and then DNS, firewall rules and routes.",
+  down: "The members are running, and the cause is not known. Check their peer URLs and allowed certificate names, and then DNS, firewall rules, routes and the MTU.",
   lossy:
     "Probes are sent once a second. The members were running normally during these delays, so the cause is the network.",
   slow: "The members are running normally, so the cause is congestion, traffic shaping or distance.",
@@ -61,6 +63,8 @@ export function linkProblems(cluster: Cluster): KnownProblem[] {
   const [worst] = impairments;
   if (worst === undefined) return [];
   const { kind, from, to } = worst;
+  const moved = impairments.find(({ link }) => link.oneWay && link.unregisteredUrls.length > 0);
+  if (moved !== undefined) return [movedProblem(moved)];
   const { memberId, subject } = locate(cluster, impairments);
   return [
     newProblem(`link-${kind}`, {
@@ -72,12 +76,30 @@ export function linkProblems(cluster: Cluster): KnownProblem[] {
   ];
 }
 
+/** Returns the directions in which log entries cannot travel. */
+export function blockedLinks(cluster: Cluster): Pick<Impairment, "from" | "to">[] {
+  return findImpairments(cluster).filter(({ kind }) => kind !== "lossy" && kind !== "slow");
+}
+
+function movedProblem({ to, link }: Impairment): KnownProblem {
+  const urls = shellWord(link.unregisteredUrls.join(","));
+  return newProblem("member-moved", {
+    memberId: to.id,
+    summary: `${displayName(to)} advertises a different peer URL than the member list has`,
+    details: [
+      `It is running and advertises ${urls}, but does not respond at ${to.peerUrls}. If it has moved, update the member list.`,
+    ],
+    fixes: [`etcdctl member update ${to.id.toString(16)} --peer-urls ${urls}`],
+  });
+}
+
 /** Tests a blocked link at the peer port, because a firewall may let pings through. */
 function checkCommands(kind: Kind, { peerUrls: [url = ""] }: MemberHealth): string[] {
   if (!URL.canParse(url)) return [];
   const { hostname, port } = new URL(url);
   const isBlocked = (kind === "one-way" || kind === "down") && port !== "";
   const host = shellWord(hostname.replace(/^\[|\]$/g, ""));
+  if (kind === "mtu") return [`ping -c 3 -M do -s 1472 ${host}`];
   return [isBlocked ? `nc -zv -w 3 ${host} ${port}` : `ping -c 50 -i 0.2 ${host}`];
 }
 
@@ -97,6 +119,7 @@ function classify(
   cluster: Cluster,
   { from, to, link }: Omit<Impairment, "kind">,
 ): Kind | undefined {
+  if (link.dropsLargePackets) return "mtu";
   // The first probes of a link that has become slow are disruptions too, but they are no
   // slower than later probes.
   const hasOutliers = 1000 * link.longestDisruptionMs > JITTER_RATIO * link.roundTripUs;
@@ -146,6 +169,8 @@ function evidenceText({ kind, from, to, link }: Impairment): string {
   const [sender, peer] = [displayName(from), displayName(to)];
   const silence = `${sender} has had no response from ${peer} for ${shortDurationText(link.silentMs)}`;
   switch (kind) {
+    case "mtu":
+      return `${sender}'s large probes of ${peer} time out, but small ones succeed.`;
     case "one-way":
       return `${silence}, but is receiving ${peer}'s requests.`;
     case "down":

@@ -8,7 +8,7 @@ import type {
   Resource,
 } from "../../wire/generated/messages/quorate.ts";
 import type { AlarmMember } from "../../wire/generated/messages/rpc-maintenance.ts";
-import { displayName } from "../../wire/health-report.ts";
+import { displayName, type MemberState } from "../../wire/health-report.ts";
 
 /** What one member knows about the cluster. */
 export interface ClusterObservation {
@@ -45,13 +45,14 @@ export interface SpaceObservation {
 export interface Cluster extends ClusterObservation {
   /** The display name of the reporter. */
   readonly reporter: string;
+  readonly members: readonly (MemberHealth & { readonly status: MemberState })[];
   readonly voters: readonly MemberHealth[];
   readonly hasQuorum: boolean;
   /** The members that are reachable and have sent a report. Any other member's report is stale. */
   readonly reporting: readonly ReportingMember[];
 }
 
-export type ReportingMember = MemberHealth & { readonly report: MemberReport };
+export type ReportingMember = Cluster["members"][number] & { readonly report: MemberReport };
 
 export function namesOf(members: readonly MemberHealth[]): string {
   return listOf(members.map(displayName));

@@ -27,7 +27,10 @@ import type {
 } from "../../wire/generated/messages/quorate.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import {
+  connectedGroup,
   displayName,
+  isWorking,
+  type MemberState,
   memberNameById,
   resourceName,
   summarize,
@@ -53,7 +56,7 @@ import {
   repairedProblems,
   restartRiskProblems,
 } from "./member-problems.ts";
-import { linkProblems } from "./network-problems.ts";
+import { blockedLinks, linkProblems } from "./network-problems.ts";
 import {
   type Cluster,
   type ClusterObservation,
@@ -82,7 +85,6 @@ const CAUSE_CHECKS: readonly CauseCheck[] = [
   linkProblems,
   repeatedSnapshotProblems,
   slowDiskProblems,
-  leaderlessProblems,
   clockProblems,
   certificateProblems,
   resourceProblems,
@@ -99,7 +101,7 @@ const CAUSE_CHECKS: readonly CauseCheck[] = [
   lostBackupProblems,
   backupProblems,
   archiveProblems,
-  latencyProblems,
+  electionProblems,
 ];
 
 /**
@@ -114,26 +116,13 @@ export function evaluateCluster(
   causeChecks: readonly CauseCheck[] = CAUSE_CHECKS,
 ): Pick<HealthReport, "status" | "summary" | "faultTolerance" | "members" | "problems"> {
   const { reporterId, leaderId } = observation;
-  const awaitingSnapshot = new Set(
-    observation.members.flatMap(
-      ({ reachable, report }) => (reachable && report?.withheldFrom) || [],
-    ),
-  );
   const members = observation.members.map((observed) => ({
     ...observed,
-    status: statusOf(observed, leaderId, awaitingSnapshot.has(observed.id)),
+    status: statusOf(observed, observation),
   }));
   const voters = members.filter(({ role }) => role !== "learner");
   const quorum = quorumOf(voters.length);
   const hasQuorum = leaderId !== 0n && voters.filter(isConnected).length >= quorum;
-  const dependable = voters.filter(
-    ({ reachable, status, report }) =>
-      reachable &&
-      // A member can answer heartbeats and probes although log entries do not reach it.
-      !isLongWait(report?.waits?.applyMs ?? 0) &&
-      !isLongWait(report?.waits?.commitMs ?? 0) &&
-      !["no leader", "quarantined", "stalled", "diverged", "needs snapshot"].includes(status),
-  );
   const cluster: Cluster = {
     ...observation,
     members,
@@ -149,7 +138,12 @@ export function evaluateCluster(
   const causes = causeChecks.flatMap((check) => check(cluster));
   const problems = explainSymptoms([...symptoms, ...causes], leaderId);
   const canCommit = !symptoms.some(({ code }) => code === "writes-not-committing");
-  const faultTolerance = canCommit ? Math.max(0, dependable.length - quorum) : -1;
+  const blocked = blockedLinks(cluster);
+  const working = connectedGroup(
+    voters.filter(isWorking),
+    (a, b) => !blocked.some(({ from, to }) => from === a && to === b),
+  );
+  const faultTolerance = canCommit ? Math.max(0, working.length - quorum) : -1;
   const degradedIds = new Set(
     problems
       .filter(({ code, severity }) => PROBLEMS[code].kind !== "risk" && severity !== "NOTICE")
@@ -161,7 +155,7 @@ export function evaluateCluster(
   return { ...summarize({ members, faultTolerance, problems }), members, faultTolerance };
 }
 
-function statusOf(member: MemberHealth, leaderId: bigint, awaitsSnapshot: boolean): string {
+function statusOf(member: MemberHealth, { members, leaderId }: ClusterObservation): MemberState {
   if (!member.reachable) {
     if (hasTlsError(member)) return "TLS error";
     return member.name === "" && member.lastContactMs < 0 ? "not started" : "unreachable";
@@ -169,9 +163,16 @@ function statusOf(member: MemberHealth, leaderId: bigint, awaitsSnapshot: boolea
   if (member.report?.quarantined) return "quarantined";
   if (member.diverged) return "diverged";
   if (member.report?.diskStalled || member.report?.sheddingClients) return "stalled";
-  if (awaitsSnapshot) return "needs snapshot";
-  if ((member.report?.leaderId ?? leaderId) === 0n) return "no leader";
-  if (isLongWait(member.report?.waits?.applyMs ?? 0)) return "lagging";
+  const reports = members.flatMap(({ reachable, report }) => (reachable && report) || []);
+  if (reports.some(({ withheldFrom }) => withheldFrom.includes(member.id))) return "needs snapshot";
+  const { applyMs = 0, commitMs = 0 } = member.report?.waits ?? {};
+  // The members learn of a new leader at slightly different times.
+  const hasNoLeader = (member.report?.leaderId ?? leaderId) === 0n;
+  if (hasNoLeader && (leaderId === 0n || isLongWait(commitMs))) return "no leader";
+  // A member can answer heartbeats and probes although log entries do not reach it.
+  const leader = members.find(({ id, reachable }) => reachable && id === leaderId);
+  const isCutOff = leader?.report?.notReplicatingTo.includes(member.id);
+  if (isCutOff || isLongWait(Math.max(applyMs, member === leader ? 0 : commitMs))) return "lagging";
   // Go etcd sends no report, so all that is known is that it responds.
   return member.report === undefined ? "reachable" : "healthy";
 }
@@ -281,6 +282,13 @@ function unreachableProblem(cluster: Cluster, member: MemberHealth): KnownProble
       ? `${name} is probably not running. A firewall could also be rejecting the connection.`
       : `The cause is not known. ${name} may be down, overloaded or cut off by the network.`,
   );
+  const { resources = [], recentCrashes = 0, exitReason = "" } = member.report ?? {};
+  for (const resource of resources.filter(({ severity }) => severity !== "")) {
+    problem.details.push(`It last reported ${usageText(resource)} for ${resourceName(resource)}.`);
+  }
+  if (recentCrashes > 0 && exitReason !== "") {
+    problem.details.push(`Shortly before, it had exited on an error: ${printable(exitReason)}.`);
+  }
   problem.checks = serviceChecks(cluster, member, "status");
   if (hasQuorum && (lastContactMs < 0 ? uptimeMs : lastContactMs) >= REPLACE_AFTER_MS) {
     const urls = peerUrls.length === 0 ? "<url>" : shellWord(peerUrls.join(","));
@@ -345,21 +353,6 @@ function repeatedSnapshotProblems(cluster: Cluster): KnownProblem[] {
         `The transfers are failing, the member is slower than the cluster's writes, or ${displayName(sender)} has too little disk space to keep its WAL for the member.`,
       ],
       checks: serviceChecks(cluster, sender, "logs"),
-    });
-  });
-}
-
-function leaderlessProblems(cluster: Cluster): KnownProblem[] {
-  return cluster.members.flatMap((member) => {
-    const name = displayName(member);
-    if (member.status !== "no leader" || !cluster.hasQuorum) return [];
-    return newProblem("member-without-leader", {
-      memberId: member.id,
-      summary: `${name} is running but has no leader`,
-      details: [
-        `${name} responds to ${cluster.reporter} but is not receiving heartbeats. It may be starting, or unable to connect to the leader.`,
-      ],
-      checks: serviceChecks(cluster, member, "logs"),
     });
   });
 }
@@ -666,7 +659,9 @@ function certificateProblems({ reporting, unixMs }: Cluster): KnownProblem[] {
         kind === "client"
           ? `The client is connected to ${listOf(places)}.`
           : `The certificate is in ${listOf(places)}. If you replace the file, it is reloaded without a restart.`,
-        "New connections cannot be established with an expired certificate.",
+        kind === "self-signed"
+          ? "Only clients that verify it are affected. To renew it, delete the file and restart the member."
+          : "New connections cannot be established with an expired certificate.",
       ],
     });
   });
@@ -699,34 +694,11 @@ function throttleProblems({ reporting, reporterId }: Cluster): KnownProblem[] {
   });
 }
 
-function latencyProblems(cluster: Cluster): KnownProblem[] {
-  const problems: KnownProblem[] = [];
-  for (const member of cluster.reporting) {
-    const { longestStallMs } = member.report;
-    const name = displayName(member);
-    if (longestStallMs > 1000 * THRESHOLDS.stallWarningSeconds) {
-      problems.push(
-        newProblem("event-loop-stalls", {
-          memberId: member.id,
-          summary: `${name}'s event loop is stalling for ${longestStallMs} ms at a time`,
-          details: [
-            "All requests wait during a stall.",
-            'To find the cause, search the log for "event loop stalled".',
-          ],
-          checks: [...serviceChecks(cluster, member, "logs"), "etcdctl top"],
-        }),
-      );
-    }
-  }
-  if (cluster.leaderChanges > THRESHOLDS.leaderChangesNoticeCount) {
-    problems.push(
-      newProblem("leader-changes", {
-        summary: `the leader changed ${cluster.leaderChanges} times in the last ${THRESHOLDS.leaderChangesWindowMinutes} minutes`,
-        details: [
-          "Leadership transfers are not counted. The likely causes are crashes, network problems, a slow disk or CPU starvation.",
-        ],
-      }),
-    );
-  }
-  return problems;
+function electionProblems({ leaderChanges }: Cluster): KnownProblem[] {
+  if (leaderChanges <= THRESHOLDS.leaderChangesNoticeCount) return [];
+  const summary = `the leader changed ${leaderChanges} times in the last ${THRESHOLDS.recentMinutes} minutes`;
+  const details = [
+    "Leadership transfers are not counted. The likely causes are crashes, network problems, a slow disk or CPU starvation.",
+  ];
+  return [newProblem("leader-changes", { summary, details })];
 }

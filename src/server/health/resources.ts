@@ -44,10 +44,11 @@ interface DiskUsage {
 
 /** See `Certificate` in proto/quorate.proto. */
 interface CertificateInUse {
-  readonly kind: "member" | "ca" | "client";
+  readonly kind: "member" | "self-signed" | "ca" | "client";
   readonly subject: string;
   readonly source: string;
   readonly expiresUnixMs: number;
+  readonly renewByUnixMs: number;
 }
 
 /** A usage measurement. See `Resource` for the meaning of `kind`, `scope` and `limit`. */

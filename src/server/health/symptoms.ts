@@ -12,7 +12,6 @@
 import { shortDurationText } from "../../base/duration-text.ts";
 import { countOf, numberText, percentOf } from "../../base/english.ts";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
-import type { MemberHealth } from "../../wire/generated/messages/quorate.ts";
 import { displayName, requestTotals } from "../../wire/health-report.ts";
 import { type KnownProblem, newProblem } from "../../wire/problem-table.ts";
 import { type Cluster, namesOf, serviceChecks } from "./observation.ts";
@@ -69,7 +68,7 @@ interface Finding {
 }
 
 /** Returns the ways in which a member is failing its clients, the most fundamental first. */
-function findingsOf({ reachable, report }: MemberHealth): Finding[] {
+function findingsOf({ reachable, report, status }: Cluster["members"][number]): Finding[] {
   if (!reachable) return [{ summary: "is not responding", evidence: "It has sent no report." }];
   if (report?.quarantined || report?.sheddingClients) {
     return [{ summary: "is out of service", evidence: "It is rejecting its clients." }];
@@ -82,12 +81,14 @@ function findingsOf({ reachable, report }: MemberHealth): Finding[] {
     [writeMs, "is failing its clients' writes", "All of its writes have failed or been slow for"],
     [pauseMs, "is pausing repeatedly", "It has been freezing for over a second at a time for"],
   ] as const;
-  return waits
+  const findings = waits
     .filter(([durationMs]) => isLongWait(durationMs))
     .map(([durationMs, summary, evidence]) => ({
       summary,
       evidence: `${evidence} ${shortDurationText(durationMs)}.`,
     }));
+  if (findings.length > 0 || status !== "lagging") return findings;
+  return [{ summary: "is not replicating", evidence: "It is not acknowledging the leader's log." }];
 }
 
 function requestSymptoms({ members, reporting }: Cluster): KnownProblem[] {

@@ -16,7 +16,6 @@
 // A leader whose WAL is stalled sends no heartbeats, so Raft replaces it without help. Here, a
 // stalled disk means that the database has stopped, although the WAL works.
 
-import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import { attemptRpc, type Task } from "../../io/task.ts";
 import { quorumOf } from "../../raft/quorum.ts";
 import { idText } from "../../state/members.ts";
@@ -61,6 +60,12 @@ const MAX_SETBACKS = 64;
 const PROBATION_MS: number = 5 * 60_000;
 /** For how many election timeouts a leader on probation may replicate nothing. */
 const PROBATION_STALL_TIMEOUTS = 3;
+
+/**
+ * A follower needs about a second to catch up by this many entries.
+ * @fixed a threshold for a decision, not a capacity
+ */
+const MAX_LAG_ENTRIES = 10_000;
 
 interface LeaderPlacementDeps
   extends Pick<
@@ -193,7 +198,7 @@ export class LeaderPlacement {
     const match = raft.status().progress.get(id)?.match;
     if (match === undefined || id === memberId) return "current";
     const lag = raft.commit - Math.min(match, report?.appliedIndex ?? match);
-    const isLagging = lag > THRESHOLDS.raftLagWarningEntries || raft.awaitsSnapshot(id);
+    const isLagging = lag > MAX_LAG_ENTRIES || raft.awaitsSnapshot(id);
     return isLagging ? "lagging" : "current";
   }
 

@@ -71,6 +71,7 @@ interface LifecycleDeps {
   readonly clock: Clock;
   readonly log: Logger;
   readonly owner: MemberCallbacks;
+  readonly recordExit: (error: Error) => void;
   /** The background tasks of all components. */
   readonly tasks: TaskScope;
   /** Started in this order and stopped in reverse. */
@@ -247,6 +248,7 @@ export class Lifecycle {
 
   reportFatal(error: Error): void {
     this.#isStopped = true;
+    this.#deps.recordExit(error);
     this.#deps.owner.onFatal(error);
   }
 

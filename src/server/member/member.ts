@@ -61,6 +61,8 @@ export interface Member {
   start(): void;
   stop(done: () => void): void;
   abandon(): void;
+  /** Saves the error that is about to end the process, for the events and the health report. */
+  readonly recordExit: (error: Error) => void;
 
   readonly id: bigint;
   readonly clusterId: bigint;

@@ -30,7 +30,10 @@ const SERIAL_BYTES = 6;
 const EVENT_OFFSET: number = SERIAL_OFFSET + SERIAL_BYTES;
 /** Leaves room in a slot for the header and the event's other fields. */
 export const MAX_TEXT_BYTES = 900;
-/** Limits what startup reads. The event log uses at most 600 of these. */
+/**
+ * Limits what startup reads.
+ * @fixed it must cover the 650 slots that the event log can use
+ */
 const MAX_SLOTS = 1024;
 
 export interface StoredEvent {
@@ -72,6 +75,26 @@ export class EventFile {
   save(stored: StoredEvent): void {
     this.#unwritten.set(stored.slot, stored);
     this.#queued.notify();
+  }
+
+  /** Writes the events that `run` had not reached when it was canceled. Blocks on the disk. */
+  flush(): void {
+    for (const stored of this.#unwritten.values()) this.saveBlocking(stored);
+  }
+
+  /** Writes an event before the process exits. Returns false if that fails. */
+  saveBlocking(stored: StoredEvent): boolean {
+    try {
+      const file = this.#disk.open(this.#path, { mode: "write" });
+      try {
+        file.writeBlocking(encodeSlot(stored), stored.slot * SLOT_BYTES);
+      } finally {
+        file.close();
+      }
+      return true;
+    } catch {
+      return false;
+    }
   }
 
   /**

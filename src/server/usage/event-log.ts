@@ -4,7 +4,7 @@
 //
 // Each kind of event has its own limit on the number of events kept, because Kubernetes compacts
 // every five minutes and would otherwise push out the one election that an operator is looking for.
-// Events contain no key names, except possibly in the error of a failed backup.
+// Events contain no key names, except possibly in the error of a failed backup or an exit.
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Disk } from "../../io/io.ts";
@@ -21,9 +21,10 @@ const MAX_EVENTS_PER_KIND = 50;
 
 type EventKind =
   | ("startup" | "shutdown" | "quarantine" | "repair" | "disk-stall" | "peer" | "quorum")
-  | ("election" | "membership" | "compaction" | "maintenance" | "backup");
+  | ("election" | "membership" | "compaction" | "maintenance" | "backup" | "exit");
 
-const LIFECYCLE_KINDS: readonly string[] = ["startup", "shutdown", "quarantine", "repair"];
+const LIFECYCLE_KINDS: readonly string[] = ["startup", "shutdown", "exit", "quarantine", "repair"];
+const EXIT_PREFIX = "Exited on an error: ";
 
 type EventOptions = Partial<Pick<ClusterEvent, "sequence" | "failed">>;
 
@@ -37,6 +38,8 @@ interface EventLogDeps {
 }
 
 export class EventLog {
+  /** The error that ended the previous process, or "" if it recorded none. */
+  exitReason = "";
   readonly #deps: EventLogDeps;
   readonly #file: EventFile;
   /** Oldest first. */
@@ -63,7 +66,8 @@ export class EventLog {
 
   #recordStartup(): void {
     const last = this.list().findLast(({ kind }) => LIFECYCLE_KINDS.includes(kind));
-    const hasCrashed = last?.kind === "startup" || last?.kind === "repair";
+    if (last?.kind === "exit") this.exitReason = last.text.slice(EXIT_PREFIX.length);
+    const hasCrashed = last?.kind === "exit" || last?.kind === "startup" || last?.kind === "repair";
     const text = hasCrashed
       ? "Member started after it had crashed or was killed"
       : "Member started";
@@ -73,6 +77,20 @@ export class EventLog {
   /** Called when a graceful shutdown begins, while events are still being written. */
   stop(): void {
     this.record("shutdown", "Member is shutting down");
+  }
+
+  /** Called when the shutdown is complete. If its event were lost, it would count as a crash. */
+  flush(): void {
+    this.#file.flush();
+  }
+
+  /** Records why the process is about to exit. Blocks on the disk, and never throws. */
+  recordExit(error: Error): void {
+    this.record("exit", EXIT_PREFIX + error.message, { failed: true });
+    const stored = this.#stored.at(-1)!;
+    // The file cannot grow on a full disk, but the oldest event can be overwritten.
+    if (this.#file.saveBlocking(stored)) return;
+    this.#file.saveBlocking({ ...stored, slot: this.#stored[0]!.slot });
   }
 
   /** Returns the retained events, oldest first. */

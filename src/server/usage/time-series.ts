@@ -131,11 +131,8 @@ export class SampleRing {
    * Returns the newest `maxCount` values of one series (by default all values), oldest first. An
    * unknown value is -1.
    */
-  values(name: SeriesName, maxCount?: number): number[] {
-    return this.#newestValues(
-      SERIES.findIndex(([seriesName]) => seriesName === name),
-      maxCount,
-    );
+  values(name: SeriesName): number[] {
+    return this.#newestValues(SERIES.findIndex(([seriesName]) => seriesName === name));
   }
 
   series(): Series[] {
@@ -157,9 +154,13 @@ export class SampleRing {
     return this.#values.subarray(start, start + SERIES.length);
   }
 
-  #newestValues(column: number, maxCount: number = this.#capacity): number[] {
+  #newestValues(column: number): number[] {
     const values: number[] = [];
-    for (let at = Math.max(0, this.#appendedCount - maxCount); at < this.#appendedCount; at++) {
+    for (
+      let at = Math.max(0, this.#appendedCount - this.#capacity);
+      at < this.#appendedCount;
+      at++
+    ) {
       values.push(Math.round(this.#values[(at % this.#capacity) * SERIES.length + column]!));
     }
     return values;
@@ -249,12 +250,6 @@ export class TimeSeries {
     const fine = this.hour.readings(name);
     const fineFromMs = fine[0]?.atMs ?? Number.POSITIVE_INFINITY;
     return [...this.day.readings(name).filter(({ atMs }) => atMs < fineFromMs), ...fine];
-  }
-
-  /** Returns the known values of the last `minutes` minutes, oldest first. */
-  recent(name: SeriesName, minutes: number): number[] {
-    const count = (minutes * 60_000) / this.hour.stepMs;
-    return this.hour.values(name, count).filter((value) => value >= 0);
   }
 
   /** Returns the recent sustained growth rates (growth.ts), up to `now`. */

@@ -23,12 +23,14 @@ interface Rule {
 test("the alert thresholds match the server's (REWRITE=1 updates them)", () => {
   const values = new Map(Object.entries(THRESHOLDS));
   const used = new Set<string>();
-  const generated = text.replace(/[\d.]+((?:m\])? # threshold: (\w+))$/gm, (_, suffix, name) => {
+  const generated = text.replace(/[\d.]+( # threshold: (\w+))$/gm, (_, suffix, name) => {
     used.add(name);
     return `${values.get(name)}${suffix}`;
   });
-  // The member applies this window itself, to quorate_recent_crashes.
-  used.add("restartsWindowMinutes");
+  // The member applies these itself.
+  for (const name of values.keys()) {
+    if (/^recent|^certificateWarning/.test(name)) used.add(name);
+  }
   assert.deepEqual([...used].sort(), [...values.keys()].sort());
   if (process.env["REWRITE"] === "1") writeFileSync(PATH, generated);
   else assert.equal(text, generated);

@@ -77,8 +77,8 @@ test("the upgrade guide's commands upgrade each host and enable a downgrade", as
     ${program("old")} > /usr/local/bin/etcd
     ${program("new")} > quorate-1/etcd
     chmod +x /usr/local/bin/etcd quorate-1/etcd
-    printf '#!/bin/sh\\nexec etcdutl "$@"\\n' | tee quorate-1/{etcdctl,lib/quorate/koffi.node} > quorate-1/etcdutl
-    chmod +x quorate-1/etcdutl
+    printf '#!/bin/sh\\nexec $(basename $0) "$@"\\n' | tee quorate-1/{etcdctl,lib/quorate/koffi.node} > quorate-1/etcdutl
+    chmod +x quorate-1/{etcdctl,etcdutl}
     tar cf quorate-1-linux-amd64.tar.xz quorate-1`,
   );
   assert.match(await hosts.runGuideSection("upgrade", "With a package"), /^NOT UPGRADED/m);
@@ -118,7 +118,8 @@ const ABSENT_METRICS = [
   "quorate_auto_maintenance_actions_total",
   "quorate_backup_continuous_failing",
   "quorate_certificate_expiry_timestamp_seconds",
-  "quorate_client_certificate_expiry_timestamp_seconds",
+  "quorate_certificate_renewal_due",
+  "quorate_client_certificate_renewal_due",
   "quorate_resource_exhaustion_seconds",
 ];
 

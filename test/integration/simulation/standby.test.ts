@@ -66,7 +66,12 @@ test("a long lag is exact while a member is down, and close while it catches up"
   const status = () => ({ progress: new Map([[2n, { match: state.match }]]) });
   const raft = { isLeader: true, term: 1, commit: 0, lastIndex: 0, status };
   const clock = { monotonicMs: () => state.nowMs };
-  const meter = new FollowerLagMeter({ clock, raft: raft as unknown as Raft, memberId: 1n });
+  const meter = new FollowerLagMeter({
+    clock,
+    options: { tickMs: 100 },
+    raft: raft as unknown as Raft,
+    memberId: 1n,
+  });
   const count = 10_000;
   while (raft.commit < count) {
     state.nowMs = 100 * ++raft.commit;

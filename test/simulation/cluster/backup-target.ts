@@ -17,11 +17,14 @@ import { LOCAL_BACKUP_DIRECTORY, type Plan } from "./swarm.ts";
 import { Violation } from "./violation.ts";
 
 const OUTAGE_MS: readonly number[] = [2000, 10_000, 60_000];
+/** How long a member may take to notice that its files are gone, and that it cannot check them. */
+const NOTICE_EMPTIED_MS = 15_000;
+const NOTICE_OUTAGE_MS = 90_000;
 
 export class BackupTarget {
   readonly bucket: SimBucket = new SimBucket();
   /** When the files were last deleted. */
-  #emptiedAtMs: number | undefined;
+  readonly #emptiedAtMs = new Map<SimNode, number>();
   #outageEndedAtMs = -Infinity;
   readonly #isLocal: boolean;
 
@@ -40,17 +43,22 @@ export class BackupTarget {
     return node.machine.disk.contentsOf(LOCAL_BACKUP_DIRECTORY);
   }
 
-  /** How long members have been able to see that the files were deleted; Infinity if none were. */
-  lossVisibleForMs(nowMs: number): number {
-    if (this.#emptiedAtMs === undefined) return Infinity;
-    if (this.bucket.status !== "up") return 0;
-    return nowMs - Math.max(this.#emptiedAtMs, this.#outageEndedAtMs);
+  /** Reports whether the node's files were deleted, and it has had no chance to notice that. */
+  isLossHidden(node: SimNode, nowMs: number): boolean {
+    const emptiedAtMs = this.#emptiedAtMs.get(node) ?? -Infinity;
+    if (nowMs - emptiedAtMs > NOTICE_OUTAGE_MS) return false;
+    if (this.bucket.status !== "up") return true;
+    return nowMs - Math.max(emptiedAtMs, this.#outageEndedAtMs) < NOTICE_EMPTIED_MS;
   }
 
   /** The "targetFull" fault: for a while, the bucket fails or the data disk is nearly full. */
   fill(cluster: SimCluster, node: SimNode, nemesis: Nemesis): void {
     const { random } = nemesis;
     cluster.errorLines.allow(BACKUP_FAILED);
+    // A new outage does not excuse a loss that a member should already have noticed.
+    for (const owner of cluster.nodes) {
+      if (!this.isLossHidden(owner, cluster.world.nowMs)) this.#emptiedAtMs.delete(owner);
+    }
     if (this.#isLocal) cluster.fillDisk(node);
     else this.bucket.status = random.pick(["down", "lossy", "hanging"]);
     nemesis.later(random.between(0, random.pick(OUTAGE_MS)), () => {
@@ -66,7 +74,9 @@ export class BackupTarget {
     // The nemesis must not consume a disk fault that was scheduled for the member.
     if (this.#isLocal && cluster.faultyDisks.has(node)) return;
     cluster.errorLines.allow(BACKUP_FAILED);
-    this.#emptiedAtMs = cluster.world.nowMs;
+    for (const owner of this.#isLocal ? [node] : cluster.nodes) {
+      this.#emptiedAtMs.set(owner, cluster.world.nowMs);
+    }
     this.bucket.files.clear();
     if (!this.#isLocal) return;
     disk.remove(LOCAL_BACKUP_DIRECTORY);

@@ -10,6 +10,7 @@ import {
 import { encodePutRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
 import { encodeMoveLeaderRequest } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
+import type { ProblemCode } from "../../../src/wire/problem-table.ts";
 import { BLOCKED_ROUTE_CODES } from "../sim-network.ts";
 import type { SimRandom } from "../sim-random.ts";
 import type { SimCluster } from "./cluster.ts";
@@ -45,18 +46,26 @@ interface Scene {
 }
 
 /** True of a member that is slow to respond, but says nothing about the cause. */
-const UNREACHABLE = ["member-unreachable"];
+const UNREACHABLE: ProblemCode[] = ["member-unreachable"];
 /** Until the probes of all links have come in, only the network as such can be blamed. */
-const NETWORK = [
+const NETWORK: ProblemCode[] = [
   ...UNREACHABLE,
-  ...["member-partitioned", "peer-link", "link-down", "link-one-way", "link-lossy", "link-slow"],
+  ...([
+    "member-partitioned",
+    "peer-link",
+    "link-mtu",
+    "link-down",
+    "link-one-way",
+    "link-lossy",
+    "link-slow",
+  ] as const),
 ];
 
 const FAULTS = {
   crash({ cluster, node }: Scene): Fault {
     node.crash();
     const end = (): void => void cluster.start(node);
-    const earlyCodes = ["endpoint-connection"];
+    const earlyCodes = ["endpoint-connection"] as const;
     return { description: "", codes: UNREACHABLE, earlyCodes, nodes: [node], end };
   },
 
@@ -64,7 +73,7 @@ const FAULTS = {
     const { clock } = node.machine;
     clock.starve({ runMs: 0, stopMs: 1000 });
     const end = (): void => clock.starve(undefined);
-    const earlyCodes = ["endpoint-connection"];
+    const earlyCodes = ["endpoint-connection"] as const;
     return { description: "", codes: UNREACHABLE, earlyCodes, nodes: [node], end };
   },
 
@@ -135,6 +144,13 @@ const FAULTS = {
     return { ...impairLinks(scene, `down for ${downMs} ms`, "link-lossy", flap), end };
   },
 
+  smallPackets(scene: Scene): Fault {
+    return impairLinks(scene, "", "link-mtu", (self, peer) => {
+      scene.cluster.world.network.degrade(self, peer, { maxBytes: 1400 });
+      scene.cluster.world.network.degrade(peer, self, { maxBytes: 1400 });
+    });
+  },
+
   /** The member's packets arrive, but none reach it. */
   oneWayLink(scene: Scene): Fault {
     return impairLinks(scene, "", "link-one-way", (self, peer) =>
@@ -165,7 +181,7 @@ const FAULTS = {
 function impairLinks(
   { cluster, node, peers, random }: Scene,
   description: string,
-  code: string,
+  code: ProblemCode,
   impair: (self: bigint, peer: bigint) => void,
 ): Fault {
   const peer = random.oneIn(2) ? random.pick(peers) : undefined;

@@ -100,7 +100,9 @@ export class PlacementOracle {
     if (reason === "election-timeout") return false;
     if (reason === "priority") return leaderPriorities.length > 0;
     if (reason === "stalled-writes") {
-      return leaderPriorities.length > 0 && (faults.size > 0 || this.#hasCutLink);
+      return (
+        leaderPriorities.length > 0 && (faults.size > 0 || this.#hasCutLink || checksDiagnosis)
+      );
     }
     // Such a run injects its own faults.
     if (checksDiagnosis) return true;

@@ -85,7 +85,8 @@ function startClients(
         if (result === Errors.NotSupportedForLearner) oracle.forget(name);
         // A client can sleep through a recovery, and then meet a new crash or a new leader.
         const hasExited = queried.get(node) !== undefined && queried.get(node) !== node.member;
-        if (hasExited || result === Errors.LeaderChanged) oracle.onNewCause(name);
+        if (hasExited) oracle.onNewCause(name);
+        else if (result === Errors.LeaderChanged) oracle.onLeaderChanged(name);
         if (cluster.oracle.index > index) oracle.onCommit(world.nowMs);
         index = cluster.oracle.index;
         const isOk = result instanceof Uint8Array;

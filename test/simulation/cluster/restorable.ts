@@ -26,8 +26,6 @@ const RULE = "what the status calls restorable can be restored";
 /** A restore costs as much CPU time as several simulated seconds. */
 const CHECKS_PER_RUN = 3;
 const REQUESTS_PER_RUN = 2;
-/** How long a member may take to notice that its files are gone. */
-const NOTICE_EMPTIED_MS = 15_000;
 /** Long enough for a member to notice that it needs a full backup, take it, and add a segment. */
 const SETTLE_MS = 20_000;
 const ALL_KEYS = decodeRangeRequest(
@@ -72,7 +70,7 @@ export async function checkBackupsAtEnd(cluster: SimCluster): Promise<void> {
 async function checkMember(cluster: SimCluster, node: SimNode): Promise<void> {
   const { backupTarget, divergence, world } = cluster;
   if (!node.isReady || node.member!.status.isQuarantined || divergence.observe(node)) return;
-  if (backupTarget.lossVisibleForMs(world.nowMs) < NOTICE_EMPTIED_MS) return;
+  if (backupTarget.isLossHidden(node, world.nowMs)) return;
   const { archive, ageMs, failing, revision } = node.member!.health.backup()!;
   const files = ownFilesOf(cluster, node);
   const timelines = await readCatalog(files);

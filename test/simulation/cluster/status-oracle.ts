@@ -8,15 +8,20 @@
 //                             election in progress, a backup that the fault holds up, or its
 //                             effect on clients
 //   after it has ended        as in the first 30 s, and HEALTHY within 90 s
+//
+// The reported fault tolerance must match the number of voters that the fault leaves working.
 
 import { THRESHOLDS } from "../../../src/base/health-thresholds.ts";
 import {
   diagnose,
   type EndpointResult,
 } from "../../../src/cmd/etcdctl/commands/admin/status-diagnosis.ts";
+import { quorumOf } from "../../../src/raft/quorum.ts";
 import { DISRUPTION_WINDOW_MS } from "../../../src/server/health/link-history.ts";
 import type { Member } from "../../../src/server/member/member.ts";
 import type { HealthReport, Problem } from "../../../src/wire/generated/messages/quorate.ts";
+import type { ProblemCode } from "../../../src/wire/problem-table.ts";
+import { hasCode } from "../../../src/wire/problem-table.ts";
 import type { SimCluster } from "./cluster.ts";
 import type { SimNode } from "./sim-node.ts";
 import { Violation } from "./violation.ts";
@@ -44,18 +49,33 @@ export const VERDICTS = [
   "healthy without a fault",
   "false alarms",
   "false CRITICAL",
+  "wrong fault tolerance",
 ] as const;
 type Verdict = (typeof VERDICTS)[number];
+
+/**
+ * By the code of a fault, the number of voters that a quorum cannot rely on. A cut link costs one
+ * of its ends. A member that is merely slow may or may not keep up.
+ */
+const LOST_VOTERS: Partial<Record<ProblemCode, number>> = {
+  "clock-skew": 0,
+  "member-unreachable": 1,
+  "member-partitioned": 1,
+  "disk-stalled": 1,
+  "link-down": 1,
+  "link-one-way": 1,
+  "link-mtu": 1,
+};
 
 /** A fault in progress. */
 export interface Fault {
   readonly description: string;
   /** The problem codes that name the cause. */
-  readonly codes: readonly string[];
+  readonly codes: readonly ProblemCode[];
   /** The member at fault, or both ends of a link, of which the problem may name either. */
   readonly nodes: readonly SimNode[];
   /** The codes that are true of `nodes` until there is enough history to name the cause. */
-  readonly earlyCodes?: readonly string[];
+  readonly earlyCodes?: readonly ProblemCode[];
   readonly end: () => void;
 }
 
@@ -72,6 +92,9 @@ export class StatusOracle {
   #faultEndedAtMs = Number.NEGATIVE_INFINITY;
   /** When the latest query was sent. */
   #queriedAtMs = 0;
+  #report: HealthReport | undefined;
+  /** The number of requests that had failed at each query. */
+  readonly #failureCounts: { readonly atMs: number; readonly count: number }[] = [];
 
   constructor(cluster: SimCluster) {
     this.#cluster = cluster;
@@ -85,10 +108,11 @@ export class StatusOracle {
       // Just too few failures during a fault, plus one during a leader's removal, are enough.
       const isFaultRecent = world.nowMs < this.#faultEndedAtMs + FAILURES_REPORTED_FOR_MS;
       const problem = (await this.#nextProblems()).find(
-        ({ code }) => !(isFaultRecent && code === "failed-requests"),
+        ({ code }) => !(code === "failed-requests" && isFaultRecent && this.#haveManyFailed),
       );
-      if (problem === undefined) this.#cluster.count("status healthy without a fault");
-      else this.#reject("false alarms", "no fault", problem);
+      if (problem !== undefined) this.#reject("false alarms", "no fault", problem);
+      this.#checkTolerance("no fault", /* lostVoters */ 0);
+      this.#cluster.count("status healthy without a fault");
     }
   }
 
@@ -99,7 +123,9 @@ export class StatusOracle {
     const isRelapse =
       injected.codes.includes("link-slow") &&
       world.nowMs < this.#faultEndedAtMs + DISRUPTION_WINDOW_MS;
-    const fault = isRelapse ? { ...injected, codes: [...injected.codes, "link-lossy"] } : injected;
+    const fault: Fault = isRelapse
+      ? { ...injected, codes: [...injected.codes, "link-lossy"] }
+      : injected;
     this.#hasHitLeader = fault.nodes.some((node) => node === leader);
     for (const node of fault.nodes) if (!node.isUp) this.#crashedIds.add(node.memberId);
     this.#termBeforeFault = this.#term;
@@ -112,6 +138,11 @@ export class StatusOracle {
       if (isDue && !problems.some((problem) => isCause(fault, problem))) {
         this.#fail("missed", fault.description);
       }
+      const lostVoters = LOST_VOTERS[fault.codes[0]!];
+      // An election, or a member that is not serving, has been checked and lowers the tolerance.
+      const mayBeLower = problems.some((problem) => !isCause(fault, problem));
+      if (isDue && lostVoters !== undefined)
+        this.#checkTolerance(fault.description, lostVoters, mayBeLower);
     }
     fault.end();
     this.#faultEndedAtMs = world.nowMs;
@@ -145,6 +176,9 @@ export class StatusOracle {
       // Replacing a leader can take four election timeouts, during which no member commits.
       const isStalled = problem.code === "member-not-serving" && problem.severity !== "CRITICAL";
       if (!isDue && isStalled && this.#hasHitLeader) continue;
+      // A leader whose heartbeats pass but whose entries do not commits nothing until it resigns.
+      const blocksCommits = this.#hasHitLeader && fault.codes.includes("link-mtu");
+      if (!isDue && blocksCommits && hasCode(problem, "writes-not-committing")) continue;
       this.#reject("misattributed", fault.description, problem);
     }
   }
@@ -157,18 +191,31 @@ export class StatusOracle {
     return haveRequestsFailed || concerns(fault, problem);
   }
 
+  #checkTolerance(truth: string, lostVoters: number, mayBeLower = false): void {
+    const { members, faultTolerance } = this.#report!;
+    const voterCount = members.filter(({ role }) => role !== "learner").length;
+    const expected = voterCount - lostVoters - quorumOf(voterCount);
+    if (faultTolerance === expected || (mayBeLower && faultTolerance < expected)) return;
+    const states = members.map(({ status }) => status);
+    this.#fail("wrong fault tolerance", `${truth}: ${faultTolerance}, not ${expected} (${states})`);
+  }
+
+  /** True if the clients have really had enough failures for a report about them. */
+  get #haveManyFailed(): boolean {
+    const sinceMs = this.#queriedAtMs - FAILURES_REPORTED_FOR_MS;
+    const before = this.#failureCounts.findLast(({ atMs }) => atMs <= sinceMs)?.count ?? 0;
+    return this.#failureCount - before >= THRESHOLDS.failedRequestsMinCount;
+  }
+
   get #failureCount(): number {
     return this.#cluster.counts.get("unavailable") ?? 0;
   }
 
   /** Any fault may cause an election, and a report that coincides with it has to say so. */
-  #isTrueLeaderProblem({ code, memberId }: Problem): boolean {
+  #isTrueLeaderProblem({ code }: Problem): boolean {
     const nodes = endpointsOf(this.#cluster);
     const leaderless = nodes.filter((node) => this.#leaderless.has(node));
-    if (code === "no-leader") return leaderless.length > nodes.length / 2;
-    return (
-      code === "member-without-leader" && leaderless.some((node) => node.memberId === memberId)
-    );
+    return code === "no-leader" && leaderless.length > nodes.length / 2;
   }
 
   #reject(verdict: Verdict, truth: string, { severity, code, summary, details }: Problem): never {
@@ -190,7 +237,9 @@ export class StatusOracle {
     this.#queriedAtMs = cluster.world.nowMs;
     const query = queryStatus(cluster);
     this.#observeUntil(query.isDone, QUERY_TIMEOUT_MS);
-    const { status, problems } = diagnose(query.results());
+    this.#failureCounts.push({ atMs: cluster.world.nowMs, count: this.#failureCount });
+    this.#report = diagnose(query.results());
+    const { status, problems } = this.#report;
     cluster.trace.add(`status ${status} ${problems.map(({ summary }) => summary).join("; ")}`);
     // These notices are about the last 15 minutes, so they rightly outlast the faults.
     const elections = this.#electionsInFaults + this.#term - (this.#termBeforeFault ?? this.#term);
@@ -258,7 +307,7 @@ function concerns({ nodes }: Fault, { memberId }: Problem): boolean {
 }
 
 function isCause(fault: Fault, problem: Problem): boolean {
-  return fault.codes.includes(problem.code) && concerns(fault, problem);
+  return hasCode(problem, ...fault.codes) && concerns(fault, problem);
 }
 
 /** A member that is cut off really has no current backup, and the problem gives that reason. */
@@ -272,7 +321,7 @@ function isBackupConsequence(fault: Fault, problem: Problem): boolean {
 
 function isEarlySign(fault: Fault, problem: Problem): boolean {
   const { code, severity, memberId, summary } = problem;
-  if (severity === "CRITICAL" || !fault.earlyCodes?.includes(code)) return false;
+  if (severity === "CRITICAL" || !hasCode(problem, ...(fault.earlyCodes ?? []))) return false;
   if (concerns(fault, problem)) return true;
   // The first evidence may come from a single link, whose other end the problem then carries.
   const isAboutLink = /link|endpoint/.test(code) && (memberId !== 0n || code.includes("endpoint"));

@@ -78,7 +78,9 @@ export class StatusFeature implements Feature {
 
   #serve(at: number): FakeSetup {
     return {
-      isUp: this.#cluster.running.some((member) => this.#cluster.numberOf(member) === at),
+      isUp:
+        this.goMembers.has(at) ||
+        this.#cluster.running.some((member) => this.#cluster.numberOf(member) === at),
       respond: () => {
         if (this.goMembers.has(at)) throw new RpcError(Code.Unimplemented, "unknown service");
         const report = structuredClone(this.#cluster.report(at, this.audience));

@@ -3,6 +3,7 @@
 
 import { Raft } from "../../../src/raft/raft.ts";
 import { Elections } from "../../../src/server/health/elections.ts";
+import { Health } from "../../../src/server/health/health.ts";
 import { LinkHistory } from "../../../src/server/health/link-history.ts";
 import { LinkMonitor } from "../../../src/server/health/link-monitor.ts";
 import { StarvationMeter } from "../../../src/server/health/starvation-meter.ts";
@@ -62,6 +63,20 @@ export const statusMutants: readonly Mutant[] = [
     overrides: during(),
     violates: /^status tells the truth \(false alarms\).*CRITICAL/,
     inject: () => replaceGetter(Elections.prototype, "leaderId", () => () => 0n),
+  },
+  {
+    name: "status counts a dead voter toward the fault tolerance",
+    overrides: during("crash"),
+    violates: /^status tells the truth \(wrong fault tolerance\)/,
+    inject: () =>
+      replace(Health.prototype, "report", (report) => {
+        return function (this: Health, audience, done) {
+          report.call(this, audience, (result) => {
+            if (!("status" in result) || result.faultTolerance < 0) done(result);
+            else done({ ...result, faultTolerance: (result.members.length - 1) >> 1 });
+          });
+        };
+      }),
   },
   {
     name: "status relies on its cause checks to notice failing clients",

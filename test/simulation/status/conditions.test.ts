@@ -22,7 +22,7 @@ import { ClientInfo } from "../../../src/wire/rpc.ts";
 import { diverge, flipBitIn } from "../corruption.ts";
 import { DAY_MS, MINUTE_MS } from "../features/status.ts";
 import { backupOf, restoreMember, runForceNewCluster } from "../restoring.ts";
-import { dropMessages } from "../roles.ts";
+import { dropMessages, restartAsEtcd } from "../roles.ts";
 import { urlOf } from "../sim-network.ts";
 import { TestCluster } from "../test-cluster.ts";
 import { assertGolden } from "./golden.ts";
@@ -82,6 +82,19 @@ function corrupt(cluster: TestCluster, node: number): void {
   cluster.world.runFor(5000);
 }
 
+function exitOnFullDisk(cluster: TestCluster): void {
+  let hasExited = false;
+  cluster.onFatal = () => {
+    hasExited = true;
+  };
+  cluster.world.runFor(1000);
+  // The second write is the first attempt to record the exit.
+  for (const count of [1, 2]) cluster.diskOf(2).failAt("write", count, "ENOSPC");
+  cluster.put(cluster.member(1), "a", "2");
+  assert.ok(cluster.until(() => hasExited));
+  cluster.restart(2);
+}
+
 function throttle(cluster: TestCluster, selector: string, limit: string): void {
   cluster.put(cluster.member(1), THROTTLE_PREFIX + selector, limit);
   assert.ok(cluster.awaitResponses() && cluster.awaitApplied());
@@ -110,7 +123,7 @@ function certificate(
   days: number,
 ): Pick<ProcessStats, "certificates"> {
   const expiresUnixMs = cluster.wallMs + days * (DAY_MS + 30 * MINUTE_MS);
-  return { certificates: [{ kind, subject, source, expiresUnixMs }] };
+  return { certificates: [{ kind, subject, source, expiresUnixMs, renewByUnixMs: 0 }] };
 }
 
 function raiseAlarm(cluster: TestCluster, alarm: AlarmType, node: number): void {
@@ -142,6 +155,67 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
         if (!request.path.startsWith("/quorate/")) handle(request, respond);
         else respond({ status: 404, headers: {}, body: new Uint8Array(0) });
       };
+    },
+  },
+  "go-member-not-replicating": {
+    description: "m3 runs Go etcd, and answers heartbeats but receives no entries.",
+    status: "DEGRADED",
+    flags: ONLY_M1,
+    inject: (cluster) =>
+      injectAndWait(cluster, 8, () => {
+        restartAsEtcd(cluster, 3);
+        dropMessages(cluster, 3, MessageType.MsgApp);
+        cluster.put(cluster.member(1), "a", "2");
+      }),
+  },
+  "address-reused": {
+    description: "m3 is dead, and an unrelated etcd has taken over its ports.",
+    status: "DEGRADED",
+    inject: (cluster) =>
+      injectAndWait(cluster, 2, () => {
+        cluster.status.goMembers.add(3);
+        cluster.kill(3);
+        const network = cluster.world.network.networkOf(1n)!;
+        const send = network.request.bind(network);
+        network.request = (url, request, done) => {
+          if (url !== urlOf(3n)) send(url, request, done);
+          else network.later(() => done({ status: 404, headers: {}, body: new Uint8Array(0) }));
+        };
+      }),
+  },
+  "member-moved": {
+    description: "m3 was restarted at a new peer URL, but the member list was not updated.",
+    status: "DEGRADED",
+    inject: (cluster) =>
+      injectAndWait(cluster, 15, () => {
+        cluster.stop(3);
+        cluster.start(3, { peerUrls: ["http://new:2380"] });
+        const refused = new PeerError("refused", "connect: connection refused");
+        for (const from of [1, 2]) cluster.failProbes(from, 3, refused);
+      }),
+  },
+  "exited-on-full-disk": {
+    description: "m2 exited because its disk was full, and has been restarted.",
+    status: "HEALTHY",
+    inject: exitOnFullDisk,
+  },
+  "down-after-full-disk": {
+    description: "m2 exited because its disk was full, ran for a while, and is down again.",
+    status: "DEGRADED",
+    inject: (cluster) => {
+      exitOnFullDisk(cluster);
+      const disks = [{ path: "/var/lib/etcd", usedBytes: 20e9, totalBytes: 20e9 }];
+      cluster.status.stats.set(2, { disks });
+      killAndWait(14, 2)(cluster);
+    },
+  },
+  "retention-cut-short": {
+    description: "m1 has compacted history that its retention flag would have kept.",
+    status: "HEALTHY",
+    inject: (cluster) => {
+      const { health } = cluster.member(1);
+      const localReport = health.localReport.bind(health);
+      health.localReport = () => ({ ...localReport(), retentionCutShort: true });
     },
   },
   "member-down-briefly": {
@@ -644,13 +718,6 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     status: "CRITICAL",
     inject: hangAndWait(30, 2, 3),
   },
-  "event-loop-stalls": {
-    description: "For 10 minutes, the event loop has had repeated stalls of 300 ms.",
-    status: "DEGRADED",
-    size: 1,
-    inject: (cluster) =>
-      injectAndWait(cluster, 600, () => cluster.status.setStats({ longestStallMs: 300 })),
-  },
   "leader-flapping": {
     description: "The leader has been killed six times.",
     status: "DEGRADED",
@@ -684,6 +751,14 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     inject: (cluster) =>
       injectAndWait(cluster, 30, () => {
         for (const to of [1n, 2n]) cluster.world.network.degrade(3n, to, { lossRatio: 0.2 });
+      }),
+  },
+  "small-packets": {
+    description: "The path to m3 drops large packets. No client has noticed yet.",
+    status: "DEGRADED",
+    inject: (cluster) =>
+      injectAndWait(cluster, 25, () => {
+        for (const from of [1n, 2n]) cluster.world.network.degrade(from, 3n, { maxBytes: 1400 });
       }),
   },
   "slow-link": {

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { LinkHistory } from "../../../src/server/health/link-history.ts";
 import { BLOCKED_ROUTE_CODES } from "../sim-network.ts";
 import { TestCluster } from "../test-cluster.ts";
 
@@ -53,19 +54,19 @@ test("a lossy link that falls silent is reported as blocked only if that lasts",
   assert.deepEqual(problemCodes(cluster), ["link-one-way"]);
 });
 
-test("a slow peer is not reported as leaderless because of a stale report", () => {
-  const cluster = TestCluster.started({ size: 3, status: true });
-  const { world } = cluster;
-  const statusOfThird = () => cluster.report(2).members.find(({ name }) => name === "m3")!.status;
-  world.network.cut(1n, 3n);
-  world.runFor(4000);
-  assert.equal(statusOfThird(), "no leader");
-
-  world.network.heal();
-  world.network.degrade(3n, 2n, { extraMs: 1200 });
-  world.runFor(5000);
-  assert.ok(cluster.member(3).status.hasLeader);
-  assert.match(statusOfThird(), /healthy|degraded/);
+test("a peer that is back after five seconds does not make its link one-way", () => {
+  const link = new LinkHistory(180);
+  const at = (atMs: number) => ({ atMs, wallMs: atMs, unresponsiveMs: 0 });
+  link.heardAtMs = 0;
+  for (let atMs = 100; atMs < 5000; atMs += 1050) {
+    link.onSent(at(atMs));
+    link.onFailed();
+  }
+  link.heardAtMs = 5200;
+  assert.equal(link.report(2n, at(5300)).oneWay, false);
+  link.onSent(at(5400));
+  link.onFailed();
+  assert.equal(link.report(2n, at(5500)).oneWay, true);
 });
 
 for (const [cause, code] of Object.entries(BLOCKED_ROUTE_CODES)) {
@@ -82,3 +83,18 @@ for (const [cause, code] of Object.entries(BLOCKED_ROUTE_CODES)) {
     );
   });
 }
+
+test("a slow peer is not reported as leaderless because of a stale report", () => {
+  const cluster = TestCluster.started({ size: 3, status: true });
+  const { world } = cluster;
+  const third = () => cluster.report(2).members.find(({ name }) => name === "m3")!;
+  world.network.cut(1n, 3n);
+  world.runFor(4000);
+  assert.equal(third().report!.leaderId, 0n);
+
+  world.network.heal();
+  world.network.degrade(3n, 2n, { extraMs: 1200 });
+  world.runFor(5000);
+  assert.ok(cluster.member(3).status.hasLeader);
+  assert.match(third().status, /healthy|degraded/);
+});

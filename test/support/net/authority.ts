@@ -20,6 +20,8 @@ interface IdentityOptions {
   readonly usages?: readonly Usage[];
   /** Days of validity from now. Default: 100. */
   readonly days?: number;
+  /** Days of validity before now. Default: 365. */
+  readonly ageDays?: number;
 }
 
 export class CertificateAuthority {
@@ -59,7 +61,7 @@ export class CertificateAuthority {
       usages: options.usages,
       issuer: { commonName: this.#name, key: this.#key },
       isCa: false,
-      ...validity(options.days ?? 100),
+      ...validity(options.days ?? 100, options.ageDays),
     });
     const path = join(this.#directory, `${this.#name}-${commonName}`);
     const files = { certFile: `${path}.crt`, keyFile: `${path}.key` };
@@ -75,9 +77,9 @@ export class CertificateAuthority {
   }
 }
 
-function validity(days: number): { notBeforeMs: number; notAfterMs: number } {
+function validity(days: number, ageDays = 365): { notBeforeMs: number; notAfterMs: number } {
   const nowMs = Date.now();
-  return { notBeforeMs: nowMs - 10 * DAY_MS, notAfterMs: nowMs + days * DAY_MS };
+  return { notBeforeMs: nowMs - ageDays * DAY_MS, notAfterMs: nowMs + days * DAY_MS };
 }
 
 /** Returns an unsigned DER CRL that revokes the given hexadecimal serial numbers. */

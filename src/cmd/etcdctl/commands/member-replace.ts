@@ -14,7 +14,7 @@ import type { Member, MemberListResponse } from "../../../wire/generated/message
 import { confirm } from "../../common/confirm.ts";
 import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
 import type { CtlSession } from "../session/ctl-session.ts";
-import { memberAddView, parsePeerUrls, promoteWhenReady } from "./member.ts";
+import { memberAddView, memberNamed, parsePeerUrls, promoteWhenReady } from "./member.ts";
 
 export const memberReplace: CommandBody<CtlSession> = {
   long: `Removes a member, adds it again as a learner with a new ID, and promotes it when it has caught up.
@@ -94,16 +94,7 @@ async function findMember(
       continue;
     }
     const { members, header } = list;
-    const [target, ...others] = members.filter(
-      ({ id, name }) => id.toString(16) === nameOrId || (name !== "" && name === nameOrId),
-    );
-    if (target === undefined || others.length > 0) {
-      const problem = target === undefined ? "no member has" : "several members have";
-      throw new Exit(
-        ExitCode.Error,
-        `${problem} the name or ID ${nameOrId}; see "etcdctl member list"`,
-      );
-    }
+    const target = memberNamed(members, nameOrId);
     if (header?.memberId !== target.id) return { cluster, members, target };
     failures.push(`${endpoint}: this endpoint belongs to the member being replaced`);
   }

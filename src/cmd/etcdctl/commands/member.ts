@@ -276,3 +276,18 @@ export const memberUpdate: CommandBody<CtlSession> = {
     };
   },
 };
+
+/** @throws Exit unless exactly one member has this name or hexadecimal ID */
+export function memberNamed(members: readonly Member[], nameOrId: string): Member {
+  const [target, ...others] = members.filter(
+    ({ id, name }) => id.toString(16) === nameOrId || (name !== "" && name === nameOrId),
+  );
+  if (target === undefined || others.length > 0) {
+    const problem = target === undefined ? "no member has" : "several members have";
+    throw new Exit(
+      ExitCode.Error,
+      `${problem} the name or ID ${nameOrId}; see "etcdctl member list"`,
+    );
+  }
+  return target;
+}

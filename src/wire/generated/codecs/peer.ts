@@ -7,7 +7,7 @@ import { encodeMessage, newMessage, readMessage, sizeMessage, writeMessage } fro
 import { Reader } from "../../protobuf/reader.ts";
 import type { ExpiredLease, ExpiredLeaseInit, LastRenewal, LastRenewalInit } from "./quorate.ts";
 
-export const ProbeRequest_DESCRIPTOR: MessageDescriptor<ProbeRequest, ProbeRequestInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.ProbeRequest", "proto3");
+export const ProbeRequest_DESCRIPTOR: MessageDescriptor<ProbeRequest, ProbeRequestInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.ProbeRequest", "proto3", "padding:1b unregistered_urls:2s*");
 export const ProbeResponse_DESCRIPTOR: MessageDescriptor<ProbeResponse, ProbeResponseInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.ProbeResponse", "proto3", "wall_ms:1u uptime_ms:2u unresponsive_ms:3u responsive_ms:4u");
 export const ReportRequest_DESCRIPTOR: MessageDescriptor<ReportRequest, ReportRequestInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.ReportRequest", "proto3");
 export const ChecksumsRequest_DESCRIPTOR: MessageDescriptor<ChecksumsRequest, ChecksumsRequestInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.ChecksumsRequest", "proto3", "index:1i");
@@ -29,9 +29,13 @@ export const HoldLeadershipRequest_DESCRIPTOR: MessageDescriptor<HoldLeadershipR
 export const HoldLeadershipResponse_DESCRIPTOR: MessageDescriptor<HoldLeadershipResponse, HoldLeadershipResponseInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.HoldLeadershipResponse", "proto3");
 
 export interface ProbeRequest {
+  padding: Uint8Array;
+  unregisteredUrls: string[];
 }
 
 export interface ProbeRequestInit {
+  readonly padding?: Uint8Array | undefined;
+  readonly unregisteredUrls?: readonly string[] | undefined;
 }
 
 export function newProbeRequest(): ProbeRequest {

@@ -27,14 +27,14 @@ export const HealthReportRequest_DESCRIPTOR: MessageDescriptor<HealthReportReque
 export const HealthReport_DESCRIPTOR: MessageDescriptor<HealthReport, HealthReportInit> = /* @__PURE__ */ describeMessage("quoratepb.HealthReport", "proto3", "header:1m status:2s summary:3s reporter_id:4U unix_ms:5i leader_id:6U fault_tolerance:7n members:8m* problems:9m* prefix_quotas:10m* auto_maintenance:11s endpoints:12m* reporter_instance:30s", () => [ResponseHeader_DESCRIPTOR, MemberHealth_DESCRIPTOR, Problem_DESCRIPTOR, Resource_DESCRIPTOR, EndpointStatus_DESCRIPTOR]);
 export const EndpointStatus_DESCRIPTOR: MessageDescriptor<EndpointStatus, EndpointStatusInit> = /* @__PURE__ */ describeMessage("quoratepb.EndpointStatus", "proto3", "endpoint:1s member:2s leader:3s has_quorum:4t error:5s");
 export const MemberHealth_DESCRIPTOR: MessageDescriptor<MemberHealth, MemberHealthInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberHealth", "proto3", "id:1U name:2s peer_urls:3s* client_urls:4s* role:5s status:6s reachable:7t probe_error:8s raft_connected:9t last_contact_ms:10i etcd_version:11s raft_lag:12i revision:13i checksum:14s compared_index:15i diverged:16t report:17m probe_error_kind:18s", () => [MemberReport_DESCRIPTOR]);
-export const MemberReport_DESCRIPTOR: MessageDescriptor<MemberReport, MemberReportInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberReport", "proto3", "version:1s etcd_version:2s supervisor:3s leader_id:4U applied_index:5i db_size:6i db_size_in_use:7i resources:8m* certificates:9m* requests:10m longest_stall_ms:12i backup:13m throttles:14m* quarantined:20t repair_error:21s disputed_by:22U* withheld_from:23U* unverified_copies:24U* evicted_data_paths:25s* compaction_debt:26i write_slowdown_percent:27i needed_wal_index:30i repeated_snapshots_to:31U* disk_stalled:38t shedding_clients:39t disk_stall_ms:40i longest_disk_stall_ms:41i wal_sync_ms:42i* gave_up_leadership:43t links:46m* starved_percent:47i settings:56m* repair_count:57i last_repair_age_ms:58i recent_crashes:64i waits:65m locked_out_clients:66m* restart_risks:67m* trusted_cas:70m* peer_port_admits_clients:71t most_connected_address:72s leader_priority:80i retention_cut_short:88t follower_lags:92m*", () => [Resource_DESCRIPTOR, Certificate_DESCRIPTOR, RequestCounts_DESCRIPTOR, BackupHealth_DESCRIPTOR, Throttle_DESCRIPTOR, PeerLink_DESCRIPTOR, Setting_DESCRIPTOR, Waits_DESCRIPTOR, LockedOutClient_DESCRIPTOR, RestartRisk_DESCRIPTOR, TrustedCa_DESCRIPTOR, FollowerLag_DESCRIPTOR]);
+export const MemberReport_DESCRIPTOR: MessageDescriptor<MemberReport, MemberReportInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberReport", "proto3", "version:1s etcd_version:2s supervisor:3s leader_id:4U applied_index:5i db_size:6i db_size_in_use:7i resources:8m* certificates:9m* requests:10m backup:13m throttles:14m* quarantined:20t repair_error:21s disputed_by:22U* withheld_from:23U* unverified_copies:24U* evicted_data_paths:25s* compaction_debt:26i write_slowdown_percent:27i needed_wal_index:30i repeated_snapshots_to:31U* disk_stalled:38t shedding_clients:39t disk_stall_ms:40i longest_disk_stall_ms:41i wal_sync_ms:42i* gave_up_leadership:43t links:46m* starved_percent:47i settings:56m* repair_count:57i last_repair_age_ms:58i recent_crashes:64i waits:65m locked_out_clients:66m* restart_risks:67m* trusted_cas:70m* peer_port_admits_clients:71t most_connected_address:72s leader_priority:80i retention_cut_short:88t follower_lags:92m* not_replicating_to:100U* exit_reason:101s", () => [Resource_DESCRIPTOR, Certificate_DESCRIPTOR, RequestCounts_DESCRIPTOR, BackupHealth_DESCRIPTOR, Throttle_DESCRIPTOR, PeerLink_DESCRIPTOR, Setting_DESCRIPTOR, Waits_DESCRIPTOR, LockedOutClient_DESCRIPTOR, RestartRisk_DESCRIPTOR, TrustedCa_DESCRIPTOR, FollowerLag_DESCRIPTOR]);
 export const Waits_DESCRIPTOR: MessageDescriptor<Waits, WaitsInit> = /* @__PURE__ */ describeMessage("quoratepb.Waits", "proto3", "commit_ms:1i apply_ms:2i read_ms:3i write_ms:4i pause_ms:5i");
 export const LockedOutClient_DESCRIPTOR: MessageDescriptor<LockedOutClient, LockedOutClientInit> = /* @__PURE__ */ describeMessage("quoratepb.LockedOutClient", "proto3", "credential:1s client:2m error:3s rejections:4i idle_ms:5i", () => [ClientSelector_DESCRIPTOR]);
 export const RestartRisk_DESCRIPTOR: MessageDescriptor<RestartRisk, RestartRiskInit> = /* @__PURE__ */ describeMessage("quoratepb.RestartRisk", "proto3", "kind:1s error:2s");
 export const TrustedCa_DESCRIPTOR: MessageDescriptor<TrustedCa, TrustedCaInit> = /* @__PURE__ */ describeMessage("quoratepb.TrustedCa", "proto3", "subject:1s expires_unix_ms:2i signs_member:3t clients:4m* client_count:5i", () => [CaClient_DESCRIPTOR]);
 export const CaClient_DESCRIPTOR: MessageDescriptor<CaClient, CaClientInit> = /* @__PURE__ */ describeMessage("quoratepb.CaClient", "proto3", "name:1s idle_ms:2i");
 export const Setting_DESCRIPTOR: MessageDescriptor<Setting, SettingInit> = /* @__PURE__ */ describeMessage("quoratepb.Setting", "proto3", "flag:1s value:2s");
-export const PeerLink_DESCRIPTOR: MessageDescriptor<PeerLink, PeerLinkInit> = /* @__PURE__ */ describeMessage("quoratepb.PeerLink", "proto3", "member_id:1U round_trip_us:2i disruptions:3i longest_disruption_ms:4i silent_ms:5i responsive_ms:6i one_way:7t clock_offset_ms:8i response_age_ms:9i");
+export const PeerLink_DESCRIPTOR: MessageDescriptor<PeerLink, PeerLinkInit> = /* @__PURE__ */ describeMessage("quoratepb.PeerLink", "proto3", "member_id:1U round_trip_us:2i disruptions:3i longest_disruption_ms:4i silent_ms:5i responsive_ms:6i one_way:7t clock_offset_ms:8i response_age_ms:9i drops_large_packets:10t unregistered_urls:11s*");
 export const FollowerLag_DESCRIPTOR: MessageDescriptor<FollowerLag, FollowerLagInit> = /* @__PURE__ */ describeMessage("quoratepb.FollowerLag", "proto3", "member_id:1U lag_ms:2i");
 export const Resource_DESCRIPTOR: MessageDescriptor<Resource, ResourceInit> = /* @__PURE__ */ describeMessage("quoratepb.Resource", "proto3", "kind:1s scope:2s unit:3s used:4i limit:5i exhausted_in_ms:6i severity:7s age_ms:8i");
 export const Certificate_DESCRIPTOR: MessageDescriptor<Certificate, CertificateInit> = /* @__PURE__ */ describeMessage("quoratepb.Certificate", "proto3", "kind:1s subject:2s source:3s expires_unix_ms:4i severity:5s");
@@ -944,7 +944,6 @@ export interface MemberReport {
   resources: Resource[];
   certificates: Certificate[];
   requests: RequestCounts | undefined;
-  longestStallMs: number;
   backup: BackupHealth | undefined;
   throttles: Throttle[];
   quarantined: boolean;
@@ -978,6 +977,8 @@ export interface MemberReport {
   leaderPriority: number;
   retentionCutShort: boolean;
   followerLags: FollowerLag[];
+  notReplicatingTo: bigint[];
+  exitReason: string;
 }
 
 export interface MemberReportInit {
@@ -991,7 +992,6 @@ export interface MemberReportInit {
   readonly resources?: readonly (ResourceInit | Uint8Array)[] | undefined;
   readonly certificates?: readonly (CertificateInit | Uint8Array)[] | undefined;
   readonly requests?: RequestCountsInit | Uint8Array | undefined;
-  readonly longestStallMs?: number | undefined;
   readonly backup?: BackupHealthInit | Uint8Array | undefined;
   readonly throttles?: readonly (ThrottleInit | Uint8Array)[] | undefined;
   readonly quarantined?: boolean | undefined;
@@ -1025,6 +1025,8 @@ export interface MemberReportInit {
   readonly leaderPriority?: number | undefined;
   readonly retentionCutShort?: boolean | undefined;
   readonly followerLags?: readonly (FollowerLagInit | Uint8Array)[] | undefined;
+  readonly notReplicatingTo?: readonly bigint[] | undefined;
+  readonly exitReason?: string | undefined;
 }
 
 export function newMemberReport(): MemberReport {
@@ -1283,6 +1285,8 @@ export interface PeerLink {
   oneWay: boolean;
   clockOffsetMs: number;
   responseAgeMs: number;
+  dropsLargePackets: boolean;
+  unregisteredUrls: string[];
 }
 
 export interface PeerLinkInit {
@@ -1295,6 +1299,8 @@ export interface PeerLinkInit {
   readonly oneWay?: boolean | undefined;
   readonly clockOffsetMs?: number | undefined;
   readonly responseAgeMs?: number | undefined;
+  readonly dropsLargePackets?: boolean | undefined;
+  readonly unregisteredUrls?: readonly string[] | undefined;
 }
 
 export function newPeerLink(): PeerLink {

@@ -5,6 +5,7 @@
 // commands need the opposite: one member per connection, and the real error as soon as it occurs.
 
 import { printable } from "../../../../base/printable.ts";
+import type { CallEngine } from "../../../../client/rpc/call-engine.ts";
 import type { ClientOptions } from "../../../../client/rpc/dial.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
 import { Admin } from "../../../../client/rpc/generated/admin.ts";
@@ -19,8 +20,8 @@ export class ConnectionError extends Error {
 
 export class EndpointClient {
   readonly endpoint: string;
-  readonly #open: () => Promise<Admin>;
-  #admin: Promise<Admin> | undefined;
+  readonly #open: () => Promise<CallEngine>;
+  #connection: Promise<CallEngine> | undefined;
   /** Set while the connection is down. */
   #failure: ConnectionError | undefined;
   readonly #pending = new Set<(error: ConnectionError) => void>();
@@ -36,17 +37,32 @@ export class EndpointClient {
     };
     // Callers report failures themselves, so the client's retry log would only be noise.
     const clientOptions = { ...options, onState, onFailure: () => {} };
-    this.#open = async () => new Admin(await session.clientFor(endpoint, clientOptions));
+    this.#open = () => session.clientFor(endpoint, clientOptions);
+  }
+
+  /** Like `call`, on a connection of its own, so that no earlier failure or backoff affects it. */
+  static once<Response>(
+    session: CtlSession,
+    endpoint: string,
+    request: Request<Response>,
+  ): Promise<Response> {
+    const client = new EndpointClient(session, endpoint);
+    return client.call(request).finally(() => {
+      client.#connection?.then(
+        (connection) => connection.close(),
+        () => {},
+      );
+    });
   }
 
   /** @throws ConnectionError, RpcError, or Exit if the login failed */
-  call<Response>(request: (admin: Admin) => Promise<Response>): Promise<Response> {
+  call<Response>(request: Request<Response>): Promise<Response> {
     if (this.#failure !== undefined) return Promise.reject(this.#failure);
     return new Promise((resolve, reject) => {
       this.#pending.add(reject);
-      this.#admin ??= this.#open();
-      this.#admin
-        .then(request)
+      this.#connection ??= this.#open();
+      this.#connection
+        .then((connection) => request(new Admin(connection), connection))
         .then(resolve, reject)
         .finally(() => this.#pending.delete(reject));
     });
@@ -68,7 +84,7 @@ export async function endpointClients(session: CtlSession): Promise<EndpointClie
 /** How long to wait for an endpoint before the request is also sent to the next endpoint. */
 const HEDGE_AFTER_MS = 1000;
 
-type Request<Response> = (admin: Admin) => Promise<Response>;
+type Request<Response> = (admin: Admin, connection: CallEngine) => Promise<Response>;
 
 /**
  * Tries the endpoints in order, moving on when one fails or takes longer than `HEDGE_AFTER_MS`.

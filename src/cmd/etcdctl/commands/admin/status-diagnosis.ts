@@ -62,10 +62,12 @@ export function diagnose(results: readonly EndpointResult[]): HealthReport {
     merged.problems = best.problems.map((item) => refineNoQuorum(item, reports, failed));
   for (const other of others) mergeReport(merged, other);
   // A member that returned any response, even an error, is running, so the report must not advise
-  // replacing it.
+  // replacing it. That does not hold if another server has taken over its address.
   const runningMemberIds = failed
     .filter(({ failure }) => failure.kind !== "connection")
-    .map(({ endpoint }) => memberAt(best, endpoint)?.id);
+    .flatMap(({ endpoint }) => memberAt(best, endpoint) ?? [])
+    .filter(({ probeErrorKind }) => !probeErrorKind.startsWith("wrong-"))
+    .map(({ id }) => id);
   merged.problems = merged.problems.map((problem) =>
     hasCode(problem, "member-unreachable") && runningMemberIds.includes(problem.memberId)
       ? partitionedProblem(best, problem.memberId, "responds to this client")
@@ -327,7 +329,8 @@ const MIN_BROKEN_LINK_MS = 15_000;
 function brokenLinks(best: HealthReport, other: HealthReport): Problem[] {
   const name = reporterName(other);
   const isExplained = best.problems.some(
-    (problem) => problem.code.startsWith("link-") || hasCode(problem, "cpu-starvation"),
+    (problem) =>
+      problem.code.startsWith("link-") || hasCode(problem, "cpu-starvation", "member-moved"),
   );
   const isBroken = ({ reachable, status, lastContactMs }: MemberHealth): boolean => {
     if (status === "TLS error") return true;

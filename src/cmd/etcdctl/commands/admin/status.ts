@@ -108,11 +108,8 @@ async function checkCluster(session: CtlSession, discover: boolean): Promise<Hea
   return diagnose([...results, ...(discover ? await queryAll(remainingEndpoints(results)) : [])]);
 }
 
-/**
- * Delay before a suspected split brain is checked again. Members cache the results of probing their
- * peers, so the delay must outlast that cache.
- */
-const RECHECK_AFTER_MS = 1200;
+/** Outlasts the time for which a member caches the results of probing its peers. */
+export const RECHECK_AFTER_MS = 1200;
 
 export const statusCommand: CommandBody<CtlSession> = {
   long: `Checks the health of the cluster. The command requests a health report from every endpoint and

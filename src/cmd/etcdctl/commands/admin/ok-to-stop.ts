@@ -1,0 +1,137 @@
+// `etcdctl member ok-to-stop` approves only on evidence that is newer than the question.
+//
+// Listing the alarms goes through the Raft log, in etcd too, but changes nothing. A voter that
+// responds has therefore just replicated and applied an entry. A Quorate member also reports
+// whether its data is intact, and whether it reaches the others, which it needs for an election.
+
+import { listOf } from "../../../../base/english.ts";
+import { printable } from "../../../../base/printable.ts";
+import type { CommandBody } from "../../../../cli/command.ts";
+import { errorText } from "../../../../client/rpc/error-text.ts";
+import { Cluster } from "../../../../client/rpc/generated/cluster.ts";
+import { Maintenance } from "../../../../client/rpc/generated/maintenance.ts";
+import { quorumOf } from "../../../../raft/quorum.ts";
+import { AlarmType } from "../../../../wire/generated/messages/rpc-maintenance.ts";
+import { connectedGroup, displayName, isWorking } from "../../../../wire/health-report.ts";
+import { Code } from "../../../../wire/status.ts";
+import { badArguments, Exit, ExitCode } from "../../../common/exit.ts";
+import type { CtlSession } from "../../session/ctl-session.ts";
+import { memberNamed } from "../member.ts";
+import { codeOf, EndpointClient } from "./endpoints.ts";
+import { RECHECK_AFTER_MS } from "./status.ts";
+
+interface Answer {
+  /** "never" means that waiting cannot help. */
+  readonly verdict: "yes" | "no" | "never";
+  readonly reason: string;
+}
+
+/** A member that has proved that it is working. */
+interface Witness {
+  readonly id: bigint;
+  readonly unreachedIds: readonly bigint[];
+}
+
+export const okToStopCommand: CommandBody<CtlSession> = {
+  long: `Exits with 0 if a quorum of the other voters is replicating now, and with 1 if not or if that is
+unknown. Run it before each step of a rolling restart, an upgrade or a node drain. It reserves nothing,
+so stop one member at a time.
+
+Each member must be reachable through --endpoints or its client URLs. Members may run etcd, but the
+link between two followers that both run etcd is not checked.`,
+  example: "  etcdctl member ok-to-stop n2 --wait 5m && systemctl restart etcd",
+  prepare(flags) {
+    const wait = flags.durationNs("wait", 0, "how long to keep checking until the answer is yes");
+    const allowSingle = flags.boolean(
+      "allow-single",
+      false,
+      "also approve the only member of a cluster, and accept the outage",
+    );
+    return async (session, args) => {
+      if (args.length !== 1) throw badArguments("expected one member name or ID");
+      const endMs = session.deps.nowMs() + wait.value / 1e6;
+      let answer = await check(session, args[0]!, allowSingle.value);
+      for (let shown = ""; answer.verdict === "no" && session.deps.nowMs() < endMs; ) {
+        if (answer.reason !== shown) session.console.err(`waiting: ${printable(answer.reason)}\n`);
+        shown = answer.reason;
+        await session.deps.sleep(RECHECK_AFTER_MS);
+        answer = await check(session, args[0]!, allowSingle.value);
+      }
+      const isOk = answer.verdict === "yes";
+      session.print(`${isOk ? "OK" : "NOT OK"} to stop ${args[0]}: ${printable(answer.reason)}\n`);
+      if (!isOk) throw new Exit(ExitCode.Error);
+    };
+  },
+};
+
+async function check(
+  session: CtlSession,
+  nameOrId: string,
+  allowsSingle: boolean,
+): Promise<Answer> {
+  const { endpoints } = await session.config();
+  const lists = endpoints.map((endpoint) =>
+    EndpointClient.once(session, endpoint, (_, connection) =>
+      new Cluster(connection).memberList({ linearizable: true }, session.callOptions),
+    ),
+  );
+  const list = await Promise.any(lists).catch(({ errors }: AggregateError) => errorText(errors[0]));
+  if (typeof list === "string") return { verdict: "no", reason: `failed to list members: ${list}` };
+  if (allowsSingle && list.members.length === 1) {
+    return { verdict: "yes", reason: "it is the only member, so clients will see an outage" };
+  }
+  const target = memberNamed(list.members, nameOrId);
+  if (target.isLearner) return { verdict: "yes", reason: "it is a learner" };
+  const others = list.members.filter((member) => !member.isLearner && member !== target);
+  const quorum = quorumOf(others.length + 1);
+  if (others.length < quorum) return { verdict: "never", reason: "the quorum needs every voter" };
+
+  const urls = [...new Set([...endpoints, ...others.flatMap(({ clientURLs }) => clientURLs)])];
+  const results = await Promise.all(
+    urls.map((url) => probe(session, url, list.header!.clusterId).catch(errorText)),
+  );
+  const witnesses = results.filter((result) => typeof result !== "string");
+  const failures: string[] = [];
+  const working = others.flatMap((member) => {
+    const witness = witnesses.find(({ id }) => id === member.id);
+    if (witness !== undefined) return { ...member, ...witness };
+    const result = results[urls.indexOf(member.clientURLs[0] ?? "")] ?? "not started";
+    failures.push(
+      `${displayName(member)}: ${typeof result === "string" ? result : "another member is at its client URL"}`,
+    );
+    return [];
+  });
+  const group = connectedGroup(working, (from, to) => !from.unreachedIds.includes(to.id));
+  if (group.length >= quorum) {
+    return {
+      verdict: "yes",
+      reason: `${listOf(group.map(displayName).sort())} form a quorum without it`,
+    };
+  }
+  if (working.length >= quorum) failures.push("the other voters do not all reach each other");
+  return { verdict: "no", reason: `no quorum is confirmed without it (${failures.join("; ")})` };
+}
+
+/** Returns the member at `url`, or the reason why it does not count. */
+function probe(session: CtlSession, url: string, clusterId: bigint): Promise<Witness | string> {
+  const startMs = session.deps.nowMs();
+  return EndpointClient.once(session, url, async (admin, connection) => {
+    const { header, alarms } = await new Maintenance(connection).alarm({}, session.callOptions);
+    if (header?.clusterId !== clusterId) return "another cluster is at its client URL";
+    if (alarms.some(({ alarm }) => alarm === AlarmType.CORRUPT)) return "CORRUPT alarm";
+    await session.deps.sleep(RECHECK_AFTER_MS);
+    const { members } = await admin.status(session.callOptions).catch((error: unknown) => {
+      if (codeOf(error) !== Code.Unimplemented) throw error;
+      return { members: [] };
+    });
+    const self = members.find(({ id }) => id === header.memberId);
+    if (self !== undefined && !isWorking(self)) return self.status;
+    const elapsedMs = session.deps.nowMs() - startMs;
+    const unreached = members.filter(
+      (peer) =>
+        !(isWorking(peer) && peer.raftConnected && peer.lastContactMs <= elapsedMs) ||
+        self?.report?.links.some((link) => link.memberId === peer.id && link.dropsLargePackets),
+    );
+    return { id: header.memberId, unreachedIds: unreached.map(({ id }) => id) };
+  });
+}

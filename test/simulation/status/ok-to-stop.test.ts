@@ -1,0 +1,160 @@
+// Property: stopping a member that `etcdctl member ok-to-stop` has approved never costs the quorum,
+// unless another fault follows. The real command runs against clusters with random lasting faults,
+// some of which began in the instant before it.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { setImmediate } from "node:timers/promises";
+import { MessageType } from "../../../src/wire/generated/messages/raft.ts";
+import { encodePutRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
+import { Paths } from "../../../src/wire/generated/services.ts";
+import { Code, RpcError } from "../../../src/wire/status.ts";
+import type { FakeCall } from "../../support/fake-cluster.ts";
+import { type RunResult, run } from "../../support/fake-etcdctl.ts";
+import { scaled } from "../../support/scale.ts";
+import { SEED } from "../../support/seed.ts";
+import { dropMessages, restartAsEtcd } from "../roles.ts";
+import { SimRandom } from "../sim-random.ts";
+import { TestCluster } from "../test-cluster.ts";
+
+const STEP_MS = 20;
+const COMMAND_TIMEOUT_MS = 5000;
+
+const FAULTS: Readonly<Record<string, (cluster: TestCluster, at: number, peer: number) => void>> = {
+  kill: (cluster, at) => cluster.kill(at),
+  restart: (cluster, at) => {
+    cluster.kill(at);
+    cluster.start(at);
+  },
+  freeze: (cluster, at) => cluster.node(at).machine.pause(1e6),
+  hangDisk: (cluster, at) => cluster.diskOf(at).hang(),
+  dropAppends: (cluster, at) => dropMessages(cluster, at, MessageType.MsgApp),
+  isolate: ({ world }, at) => world.network.isolate(BigInt(at)),
+  cutOneWay: ({ world }, at, peer) => world.network.cut(BigInt(at), BigInt(peer)),
+  cutLink: ({ world }, at, peer) => world.network.partition([BigInt(at)], [BigInt(peer)]),
+};
+
+/** Runs the command on the cluster's clock. The members in `etcd` have no admin API. */
+async function okToStop(
+  cluster: TestCluster,
+  args: string[],
+  etcd: number[] = [],
+): Promise<RunResult> {
+  const { world } = cluster;
+  const sleep = (ms: number) => new Promise<void>((resolve) => world.schedule.after(ms, resolve));
+  const respond = async (at: number, { path, message }: FakeCall): Promise<Uint8Array> => {
+    if (etcd.includes(at) && path === Paths.Admin.Status)
+      throw new RpcError(Code.Unimplemented, "");
+    let call: { response?: Uint8Array | undefined; error?: unknown } = {};
+    cluster.node(at).machine.clock.whenAwake(() => {
+      call = cluster.api(at).call(path, message);
+    });
+    for (let waitedMs = 0; waitedMs < COMMAND_TIMEOUT_MS; waitedMs += STEP_MS) {
+      await sleep(STEP_MS);
+      if (call.response !== undefined) return call.response;
+      if (call.error !== undefined) break;
+    }
+    throw new RpcError(Code.DeadlineExceeded, "context deadline exceeded");
+  };
+  let isDone = false;
+  let hasConnected = false;
+  const result = run(
+    ["member", "ok-to-stop", "--endpoints=http://m1:2379,http://m2:2379", ...args],
+    {
+      time: { sleep, nowMs: () => world.nowMs },
+      byEndpoint: (endpoint) => {
+        hasConnected = true;
+        const at = Number(/m(\d)/.exec(endpoint)![1]);
+        return {
+          isUp: at <= cluster.size && cluster.node(at).isReady,
+          respond: (call) => respond(at, call),
+        };
+      },
+    },
+  ).finally(() => {
+    isDone = true;
+  });
+  while (!isDone) {
+    if (hasConnected) world.runFor(STEP_MS);
+    await setImmediate();
+  }
+  return result;
+}
+
+/** Returns true if some member commits a write within 30 s. */
+function commits(cluster: TestCluster): boolean {
+  const request = encodePutRequest({ key: Buffer.from("after") });
+  const calls: { readonly response?: unknown }[] = [];
+  for (let second = 0; second < 30; second++) {
+    for (const { number, machine } of cluster.nodes.filter(({ isReady }) => isReady)) {
+      machine.clock.whenAwake(() => calls.push(cluster.api(number).call(Paths.KV.Put, request)));
+    }
+    if (cluster.world.runUntil(() => calls.some(({ response }) => response), 1000)) return true;
+  }
+  return false;
+}
+
+test("stopping an approved member never costs the quorum", async (t) => {
+  let approvals = 0;
+  let seed = SEED;
+  for (; approvals < scaled(6, 300); seed++) {
+    const random = new SimRandom(seed);
+    const cluster = TestCluster.started({ size: random.pick([3, 3, 4, 5]), seed });
+    const numbers = cluster.nodes.map(({ number }) => number);
+    const etcd = random.oneIn(3) ? [random.pick(numbers)] : [];
+    for (const at of etcd) restartAsEtcd(cluster, at);
+    cluster.world.runFor(2000);
+    // Leave the members with cached reports from before the faults.
+    for (const at of numbers) cluster.report(at);
+    const faults = numbers
+      .filter(() => random.oneIn(3))
+      .map((at) => {
+        const name = random.pick(Object.keys(FAULTS));
+        const peer = random.pick(numbers.filter((other) => other !== at));
+        FAULTS[name]!(cluster, at, peer);
+        return `${name} m${at} (m${peer})`;
+      });
+    cluster.world.runFor(random.pick([0, 0, 500, 3000, 10_000]));
+    const target = random.pick(numbers);
+    const { code, out, err } = await okToStop(cluster, [`m${target}`], etcd);
+    const story = `seed ${seed}, ${cluster.size} members, ${faults}: ${out}${err}`;
+    assert.ok(code === 0 || faults.length > 0, story);
+    if (code !== 0 || faults.length === 0) continue;
+    approvals++;
+    if (cluster.node(target).isUp) cluster.kill(target);
+    assert.ok(commits(cluster), story);
+  }
+  t.diagnostic(`${approvals} approvals despite a fault, in ${seed - SEED} clusters`);
+});
+
+test("the leader must stay if its followers have just lost each other", async () => {
+  const cluster = TestCluster.started({ size: 3, status: true });
+  for (const at of [2, 3]) cluster.report(at);
+  cluster.world.network.partition([2n], [3n]);
+  assert.match((await okToStop(cluster, ["m1"])).out, /^NOT OK.*do not all reach each other/);
+  assert.equal((await okToStop(cluster, ["m2"])).code, 0);
+});
+
+test("--wait lasts until the previous member is back, even if all members run etcd", async () => {
+  const cluster = TestCluster.started({ size: 3, status: true });
+  cluster.stop(3);
+  const refusal = await okToStop(cluster, ["m2", "--wait=3s"], [1, 2, 3]);
+  assert.deepEqual(
+    [refusal.code, refusal.out],
+    [1, "NOT OK to stop m2: no quorum is confirmed without it (m3: connection refused)\n"],
+  );
+  cluster.world.schedule.after(5000, () => cluster.launch(3));
+  const { code, out } = await okToStop(cluster, ["m2", "--wait=1m"], [1, 2, 3]);
+  assert.deepEqual([code, out], [0, "OK to stop m2: m1 and m3 form a quorum without it\n"]);
+});
+
+test("--wait does not wait if the cluster needs every voter", async () => {
+  const { code, out, err } = await okToStop(TestCluster.started({ size: 2 }), ["m1", "--wait=1m"]);
+  assert.deepEqual([code, out, err], [1, "NOT OK to stop m1: the quorum needs every voter\n", ""]);
+});
+
+test("the only member is approved only with --allow-single", async () => {
+  const cluster = TestCluster.started({ size: 1 });
+  assert.equal((await okToStop(cluster, ["m1"])).code, 1);
+  assert.equal((await okToStop(cluster, ["m1", "--allow-single"])).code, 0);
+});

@@ -1,0 +1,65 @@
+// A real Prometheus that evaluates deploy/alerts.yml. It is killed when this process exits.
+
+import { spawn } from "node:child_process";
+import { readFileSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { killOnExit } from "./kill-on-exit.ts";
+import { findRoot } from "./repository.ts";
+import { atIntervals, until } from "./until.ts";
+
+interface Sample {
+  readonly metric: Readonly<Record<string, string>>;
+  readonly value: readonly [number, string];
+}
+
+export class Prometheus {
+  readonly #port: number;
+
+  constructor(port: number) {
+    this.#port = port;
+  }
+
+  /** Resolves when every target, given as host:port, has been scraped. */
+  async start(options: {
+    readonly folder: string;
+    readonly targets: readonly string[];
+    readonly editRules: (text: string) => string;
+  }): Promise<void> {
+    const { folder, targets, editRules } = options;
+    const rules = readFileSync(join(findRoot(), "deploy/alerts.yml"), "utf8");
+    writeFileSync(join(folder, "alerts.yml"), editRules(rules));
+    const config = {
+      global: { scrape_interval: "2s", evaluation_interval: "1s" },
+      rule_files: ["alerts.yml"],
+      scrape_configs: [{ job_name: "etcd", static_configs: [{ targets }] }],
+    };
+    // JSON is valid YAML.
+    writeFileSync(join(folder, "prometheus.yml"), JSON.stringify(config));
+    const flags = [
+      `--config.file=${folder}/prometheus.yml`,
+      `--storage.tsdb.path=${folder}/data`,
+      `--web.listen-address=127.0.0.1:${this.#port}`,
+      "--log.level=warn",
+    ];
+    killOnExit(spawn("prometheus", flags, { stdio: ["ignore", "inherit", "inherit"] }));
+    const isScraped = async (): Promise<boolean> =>
+      (await this.query("up == 1").catch(() => [])).length === targets.length;
+    await until(isScraped, { ...atIntervals, what: "Prometheus to scrape all members" });
+  }
+
+  /** @throws Error if the query is invalid */
+  async query(query: string): Promise<Sample[]> {
+    const url = `http://127.0.0.1:${this.#port}/api/v1/query?query=${encodeURIComponent(query)}`;
+    const response = (await (await fetch(url)).json()) as {
+      readonly error?: string;
+      readonly data?: { readonly result: Sample[] };
+    };
+    if (response.data === undefined) throw new Error(`${query}: ${response.error}`);
+    return response.data.result;
+  }
+
+  /** Returns the sorted names of the alerts that `query` selects. */
+  async firing(query = 'ALERTS{alertstate="firing"}'): Promise<string[]> {
+    return [...new Set((await this.query(query)).map(({ metric }) => metric["alertname"]!))].sort();
+  }
+}
