@@ -387,19 +387,19 @@ tests:
               summary: The cluster has lost its leader 20 times recently.
               runbook_url: docs/runbooks/no-leader.md
 
-  - name: a stalled disk
+  - name: a hung disk
     interval: 1m
     input_series:
-      - { series: 'quorate_disk_stalled{job="etcd", instance="n3"}', values: 0 1x5 }
+      - { series: 'quorate_disk_hung{job="etcd", instance="n3"}', values: 0 1x5 }
     alert_rule_test:
-      - { alertname: EtcdDiskStalled, eval_time: 1m }
-      - alertname: EtcdDiskStalled
+      - { alertname: EtcdDiskHung, eval_time: 1m }
+      - alertname: EtcdDiskHung
         eval_time: 3m
         exp_alerts:
           - exp_labels: { job: etcd, instance: n3, severity: warning }
             exp_annotations:
-              summary: n3 cannot serve requests because its disk is stalled.
-              runbook_url: docs/runbooks/stalled-disk.md
+              summary: n3 cannot serve requests because its disk is hung.
+              runbook_url: docs/runbooks/hung-disk.md
 
   - name: impaired links, a starved member and a wrong clock
     interval: 1m

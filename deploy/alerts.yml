@@ -188,13 +188,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is out of service because its database is corrupted."
           runbook_url: docs/runbooks/corrupted-member.md
-      - alert: EtcdDiskStalled
-        expr: quorate_disk_stalled == 1
+      - alert: EtcdDiskHung
+        expr: quorate_disk_hung == 1
         for: 30s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} cannot serve requests because its disk is stalled."
-          runbook_url: docs/runbooks/stalled-disk.md
+          summary: "{{ $labels.instance }} cannot serve requests because its disk is hung."
+          runbook_url: docs/runbooks/hung-disk.md
       - alert: EtcdMemberRepaired
         expr: |
           time() - (quorate_last_repair_timestamp_seconds > 0) < 86400 # threshold: repairNoticeSeconds

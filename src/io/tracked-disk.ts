@@ -9,7 +9,7 @@
 // flight. A standalone process then exits and lets the kernel clean up. An embedding process keeps
 // running, so it must call `release` before the member can restart.
 //
-// The operation counts let a member detect a hung disk (server/disk/disk-stall.ts).
+// The operation counts let a member detect a hung disk (server/disk/disk-hang.ts).
 
 import { dirname, join } from "node:path/posix";
 import type { Disk, Done, File, OpenOptions } from "./io.ts";

@@ -95,7 +95,7 @@ export class Raft {
    * The server sets this flag while the write of the outstanding Ready takes longer than a tick.
    * The member then sends nothing that its peers take as a sign of life, and a leader's timers
    * pause. As in etcd, a leader that cannot write is therefore replaced, a leader whose followers
-   * cannot write steps down, and a stall of all disks changes nothing.
+   * cannot write steps down, and a hang of all disks changes nothing.
    */
   set isWriteOverdue(value: boolean) {
     this.#core.isWriteOverdue = value;

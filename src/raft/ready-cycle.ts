@@ -140,7 +140,7 @@ export function takeEarlyReady(
 
 function takeMessagesEarly(core: Core, isLeader: boolean): Message[] {
   if (core.isWriteOverdue) {
-    // Keep only the newest heartbeat response, so that the queue does not grow during a long stall.
+    // Keep only the newest heartbeat response, so that the queue does not grow during a long hang.
     // It confirms all earlier reads too.
     const newest = takeMessagesIf(core, isHeartbeatResponse).at(-1);
     if (newest !== undefined) core.messages.push(newest);

@@ -15,7 +15,7 @@ type Runbook =
   | ("backup-failed" | "certificates" | "clock-skew" | "config-drift" | "corrupted-member")
   | ("cpu-starvation" | "database-space" | "disk-space" | "failed-requests" | "locked-out-client")
   | ("member-down" | "memory" | "network" | "no-fault-tolerance" | "no-leader" | "not-serving")
-  | ("quorum-loss" | "runaway-client" | "slow-disk" | "split-brain" | "stalled-disk")
+  | ("quorum-loss" | "runaway-client" | "slow-disk" | "split-brain" | "hung-disk")
   | "unsafe-restart";
 
 export type ResourceKind =
@@ -27,7 +27,7 @@ export type ProblemCode =
   | ("member-unreachable" | "member-not-started" | "member-previous-incarnation" | "peer-tls")
   | ("member-crashed" | "repeated-snapshots" | "leader-changes")
   | ("quarantined" | "diverged" | "no-space" | "member-repaired" | "evicted-data" | ResourceKind)
-  | ("disk-stalled" | "slow-disk" | "cpu-starvation" | "clock-skew")
+  | ("disk-hung" | "slow-disk" | "cpu-starvation" | "clock-skew")
   | ("member-moved" | `link-${"mtu" | "one-way" | "down" | "lossy" | "slow"}`)
   | ("no-fault-tolerance" | "force-new-cluster" | "tls-files-unusable" | "certificate-expiry")
   | ("backup-failed" | "continuous-backup-failing" | "backup-lost" | "retention-cut-short")
@@ -113,7 +113,7 @@ export const PROBLEMS: Readonly<Record<ProblemCode, ProblemType>> = {
   connections: risk(["WARNING", "CRITICAL"], "runaway-client"),
 
   /** A disk has stopped completing writes. Critical if too few disks remain for a quorum. */
-  "disk-stalled": cause(["WARNING", "CRITICAL"], "stalled-disk", notFollowing),
+  "disk-hung": cause(["WARNING", "CRITICAL"], "hung-disk", notFollowing),
   /** WAL writes keep taking over 100 ms. */
   "slow-disk": cause(["WARNING"], "slow-disk", ["repeated-snapshots", "leader-changes"]),
   /** A member has waited for a CPU for over 15% of the last 30 s. */

@@ -36,7 +36,7 @@ const NOT_INJECTED = [
   "EtcdClockSkew",
   "EtcdConfigDrift",
   "EtcdCpuStarvation",
-  "EtcdDiskStalled",
+  "EtcdDiskHung",
   "EtcdMemberQuarantined",
   "EtcdMemberRepaired",
   "EtcdMemberRestarting",

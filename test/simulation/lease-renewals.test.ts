@@ -124,7 +124,7 @@ test("a leader without a quorum serves no forwarded renewal, batch or TTL reques
   assert.deepEqual([ttls, response], [[], undefined]);
 });
 
-test("a lease whose renewals wait during a stall of all disks does not expire", () => {
+test("a lease whose renewals wait during a hang of all disks does not expire", () => {
   const cluster = clusterWithLeases(3);
   const [follower] = cluster.followers;
   for (const at of [1, 2, 3]) cluster.diskOf(at).hang();

@@ -54,7 +54,7 @@ test("a hung disk is reported and replaced, while auth and the continuous backup
   const { id: oldId } = cluster.member(3);
 
   cluster.diskOf(3).hang();
-  assert.equal(auth.put("ann", "a/during the stall"), "");
+  assert.equal(auth.put("ann", "a/during the hang"), "");
   cluster.writeFor(6000, cluster.member(1));
   assert.match((await status.run()).out, /^DEGRADED: .*m3.* disk/);
 

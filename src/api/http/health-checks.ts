@@ -4,7 +4,7 @@
 
 import type { Logger } from "../../base/log.ts";
 import { Counter, Family, Gauge } from "../../base/metrics.ts";
-import { STALLED_ERROR } from "../../server/admission/admission.ts";
+import { HUNG_ERROR } from "../../server/admission/admission.ts";
 import type { DiskHealthSubsystem } from "../../server/disk/subsystem.ts";
 import type { MemberStatus } from "../../server/member/status.ts";
 import { QUARANTINED_ERROR } from "../../server/replication/internal-error.ts";
@@ -138,14 +138,14 @@ function checkRead(member: HealthSource, isLinearizable: boolean): Promise<strin
   // A serializable read needs only local state, so a member that responds at all can serve one.
   if (!isLinearizable) return Promise.resolve(null);
   if (member.status.isQuarantined) return Promise.resolve(QUARANTINED_ERROR.message);
-  if (member.diskHealth.failsHealthChecks) return Promise.resolve(STALLED_ERROR.message);
+  if (member.diskHealth.failsHealthChecks) return Promise.resolve(HUNG_ERROR.message);
   return new Promise((resolve) => {
     const finish = (reason: string | null): void => {
       unsubscribe();
       resolve(reason);
     };
-    // The read would wait for as long as the disk is stalled.
-    const unsubscribe = member.diskHealth.subscribe(() => finish(STALLED_ERROR.message));
+    // The read would wait for as long as the disk is hung.
+    const unsubscribe = member.diskHealth.subscribe(() => finish(HUNG_ERROR.message));
     const waiter = {
       ready: () => finish(null),
       fail: (error: RpcError) => finish(error.message),

@@ -33,7 +33,7 @@ export function memberMetrics({ member, health, guard, serverInfo }: MetricDeps)
     ...storeMetrics(member),
     ...compactionMetrics(member),
     ...diskMetrics(member),
-    ...diskStallMetrics(member),
+    ...diskHangMetrics(member),
     ...watchMetrics(member),
     ...leaseMetrics(member),
     ...integrityMetrics(member),
@@ -171,21 +171,21 @@ function compactionMetrics({ compactor, flowControl, writeQueue, backend }: Memb
   ];
 }
 
-function diskStallMetrics({ diskHealth }: Member): Metric[] {
+function diskHangMetrics({ diskHealth }: Member): Metric[] {
   return [
     ...gauges({
-      quorate_disk_stalled: [
-        "1 while this member's disk is stalled, or the member is still rejecting clients after a stall.",
+      quorate_disk_hung: [
+        "1 while this member's disk is hung, or the member is still rejecting clients after a hang.",
         () => Number(diskHealth.failsHealthChecks),
       ],
-      quorate_disk_stall_seconds: [
+      quorate_disk_hang_seconds: [
         "How long this member has been waiting for the WAL or the database without progress.",
-        () => diskHealth.stall.waitMs / 1000,
+        () => diskHealth.hang.waitMs / 1000,
       ],
     }),
     ...counters({
       quorate_client_sheds_total: [
-        "Total times that this member disconnected its clients because its disk was stalled.",
+        "Total times that this member disconnected its clients because its disk was hung.",
         diskHealth.shedding.sheds,
       ],
     }),

@@ -229,7 +229,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     snapshotIndex: booted.snapshotIndex,
     startupReadBytes: booted.startupReadBytes,
     watch,
-    diskStall: diskHealth.stall,
+    diskHang: diskHealth.hang,
     peerStatus,
     sourceCheck: consistency,
     memory: admission.memory,
@@ -391,7 +391,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   ];
   const recordExit = (error: Error): void => {
     // A write to a hung disk would keep the process from exiting.
-    if (!diskHealth.stall.isSuspected) events.recordExit(error);
+    if (!diskHealth.hang.isSuspected) events.recordExit(error);
   };
   const lifecycle: Lifecycle = new Lifecycle({
     ...core,

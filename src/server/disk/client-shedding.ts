@@ -1,15 +1,15 @@
-// Decides when a member with a stalled disk (disk-stall.ts) disconnects its clients, and when it
+// Decides when a member with a hung disk (disk-hang.ts) disconnects its clients, and when it
 // takes them back. etcd's Go client neither retries most writes nor checks a member's health, so
 // only a closed connection moves it to another member.
 //
 // Shedding helps only if the other members can serve. Disks that share a host or a storage network
-// stall together, but do not start or recover at the same instant, so it is not enough that the
+// hang together, but do not start or recover at the same instant, so it is not enough that the
 // others look healthy for a moment. A member sheds its clients only if all of this holds:
 //
-// 1. A quorum of the other voters has been applying new entries for EVIDENCE_MS of this stall. A
+// 1. A quorum of the other voters has been applying new entries for EVIDENCE_MS of this hang. A
 //    member applies an entry only once it is durable there, so this proves that their disks work.
-// 2. This stall is much longer than those that the best of them has had recently. If all disks
-//    stall now and then, this one will probably recover too, and moving clients would only fail
+// 2. This hang is much longer than those that the best of them has had recently. If all disks
+//    hang now and then, this one will probably recover too, and moving clients would only fail
 //    requests.
 //
 // It takes its clients back when it has recovered and caught up, or when the others stop being a
@@ -29,17 +29,17 @@ import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { InternalWriter } from "../admission/internal-write.ts";
 import type { PeerStatus } from "../cluster/peer-status.ts";
 import type { EventLog } from "../usage/event-log.ts";
-import type { DiskStall } from "./disk-stall.ts";
+import type { DiskHang } from "./disk-hang.ts";
 import {
-  DATABASE_STALL_MS,
+  DATABASE_HANG_MS,
   EVIDENCE_MS,
   EVIDENCE_POLL_MS,
   PEER_WAIT_MS,
   PEER_WAIT_RATIO,
   RECOVERY_POLL_MS,
-} from "./stall-timings.ts";
+} from "./hang-timings.ts";
 
-/** By which factor this stall must exceed the recent stalls of the best peer. */
+/** By which factor this hang must exceed the recent hangs of the best peer. */
 const OUTLIER_FACTOR = 3;
 /** The others may lack a healthy quorum for this long, which covers an election. */
 const QUORUM_LOSS_MS = 5000;
@@ -54,13 +54,13 @@ interface ClientSheddingDeps {
   readonly admission: InternalWriter;
   readonly peerStatus: Pick<PeerStatus, "poll">;
   readonly events: Pick<EventLog, "record">;
-  readonly diskStall: Pick<DiskStall, "waitMs" | "isSuspected" | "isStalled" | "isResponsive">;
+  readonly diskHang: Pick<DiskHang, "waitMs" | "isSuspected" | "isHung" | "isResponsive">;
   /** Called after each change of `isActive`. */
   readonly onChange: () => void;
 }
 
 /**
- * Another voter that responds and whose disk is not stalled. It may be quarantined, because such a
+ * Another voter that responds and whose disk is not hung. It may be quarantined, because such a
  * member still stores entries.
  */
 interface HealthyPeer {
@@ -81,22 +81,22 @@ export class ClientShedding {
     this.#deps = deps;
   }
 
-  /** True while this member rejects clients. After a stall, it first has to catch up. */
+  /** True while this member rejects clients. After a hang, it first has to catch up. */
   get isActive(): boolean {
     return this.#isActive;
   }
 
   tick(): void {
-    const { tasks, diskStall } = this.#deps;
-    if (diskStall.isSuspected && !this.#isRunning) tasks.spawn("client shedding", this.#run());
+    const { tasks, diskHang } = this.#deps;
+    if (diskHang.isSuspected && !this.#isRunning) tasks.spawn("client shedding", this.#run());
   }
 
   *#run(): Task {
     const { log, events, onChange } = this.#deps;
     this.#isRunning = true;
     if (yield* this.#awaitEvidence()) {
-      log.warn("shedding clients, because the disk is stalled and other members can serve them");
-      events.record("disk-stall", "Disconnected its clients: the disk is stalled", {
+      log.warn("shedding clients, because the disk is hung and other members can serve them");
+      events.record("disk-hang", "Disconnected its clients: the disk is hung", {
         failed: true,
       });
       this.#isActive = true;
@@ -104,7 +104,7 @@ export class ClientShedding {
       onChange();
       const reason = yield* this.#awaitReasonToResume();
       log.info("serving clients again", { reason });
-      events.record("disk-stall", `Serving clients again: ${reason}`);
+      events.record("disk-hang", `Serving clients again: ${reason}`);
       this.#isActive = false;
       onChange();
     }
@@ -113,18 +113,18 @@ export class ClientShedding {
 
   /** Returns true once the clients are better off elsewhere, or false if the disk recovers. */
   *#awaitEvidence(): Task<boolean> {
-    const { clock, diskStall } = this.#deps;
+    const { clock, diskHang } = this.#deps;
     const progress = new PeerProgress();
     let quorumSinceMs: number | undefined;
-    while (diskStall.isSuspected) {
+    while (diskHang.isSuspected) {
       const peers = yield* this.#pollHealthyPeers();
       const nowMs = clock.monotonicMs();
-      const maxWaitMs = Math.max(PEER_WAIT_MS, PEER_WAIT_RATIO * diskStall.waitMs);
-      const writing = peers.filter(({ report }) => (report?.diskStallMs ?? 0) < maxWaitMs);
+      const maxWaitMs = Math.max(PEER_WAIT_MS, PEER_WAIT_RATIO * diskHang.waitMs);
+      const writing = peers.filter(({ report }) => (report?.diskHangMs ?? 0) < maxWaitMs);
       const progressing = writing.filter((peer) => progress.observe(peer, nowMs) <= 2 * maxWaitMs);
       quorumSinceMs = this.#isQuorum(progressing) ? (quorumSinceMs ?? nowMs) : undefined;
       const hasEvidence = quorumSinceMs !== undefined && nowMs - quorumSinceMs >= EVIDENCE_MS;
-      if (hasEvidence && diskStall.isStalled && diskStall.waitMs >= outlierMs(progressing)) {
+      if (hasEvidence && diskHang.isHung && diskHang.waitMs >= outlierMs(progressing)) {
         return true;
       }
       if (this.#isQuorum(writing)) this.#proposeNoOp();
@@ -144,16 +144,16 @@ export class ClientShedding {
   }
 
   *#awaitReasonToResume(): Task<string> {
-    const { clock, backend, diskStall } = this.#deps;
+    const { clock, backend, diskHang } = this.#deps;
     let lastQuorumMs = clock.monotonicMs();
-    // How far the others got during the stall. A moving target might never be reached under load.
+    // How far the others got during the hang. A moving target might never be reached under load.
     let missedIndex = 0;
     for (;;) {
       yield* sleep(clock, RECOVERY_POLL_MS);
       const peers = yield* this.#pollHealthyPeers();
       const nowMs = clock.monotonicMs();
       if (this.#isQuorum(peers.filter(hasLeader))) lastQuorumMs = nowMs;
-      if (!diskStall.isResponsive) {
+      if (!diskHang.isResponsive) {
         for (const { appliedIndex } of peers) missedIndex = Math.max(missedIndex, appliedIndex);
       } else if (backend.appliedIndex >= missedIndex) {
         return "the disk has recovered";
@@ -165,7 +165,7 @@ export class ClientShedding {
   *#pollHealthyPeers(): Task<HealthyPeer[]> {
     const { raft, members, peerStatus } = this.#deps;
     const responses = yield* peerStatus.poll();
-    // A stalled member soon stops learning the commit index from Raft.
+    // A hung member soon stops learning the commit index from Raft.
     let { commit } = raft;
     for (const response of responses.values()) {
       if (!(response instanceof Error))
@@ -175,7 +175,7 @@ export class ClientShedding {
       const response = responses.get(id);
       if (response === undefined || response instanceof Error) return [];
       const { report } = response;
-      if (report?.diskStalled || report?.sheddingClients) return [];
+      if (report?.diskHung || report?.sheddingClients) return [];
       // etcd sends no report, and a quarantined member applies only membership changes. The commit
       // index stands in for them, because it also advances only if a quorum is writing. If all the
       // others run etcd, it stops once the leader changes or its window of unacknowledged messages
@@ -197,11 +197,11 @@ function hasLeader({ report }: HealthyPeer): boolean {
   return report?.leaderId !== 0n;
 }
 
-/** Returns the wait from which a stall stands out from the recent stalls of these peers. */
+/** Returns the wait from which a hang stands out from the recent hangs of these peers. */
 function outlierMs(peers: readonly HealthyPeer[]): number {
   return peers.reduce(
-    (minMs, { report }) => Math.min(minMs, OUTLIER_FACTOR * (report?.longestDiskStallMs ?? 0)),
-    DATABASE_STALL_MS,
+    (minMs, { report }) => Math.min(minMs, OUTLIER_FACTOR * (report?.longestDiskHangMs ?? 0)),
+    DATABASE_HANG_MS,
   );
 }
 

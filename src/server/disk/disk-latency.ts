@@ -8,7 +8,7 @@
 // - Each write is weighted by its duration, because that is how likely a request is to wait for it.
 //   In a plain mean or median, a hundred fast writes would hide one that blocked the WAL for most
 //   of the second.
-// - A write counts in the second in which it ends, so one long stall is a single value.
+// - A write counts in the second in which it ends, so one long hang is a single value.
 // - A write seems slow if the event loop is late to see its completion. A slow second is therefore
 //   discarded if the member's ticks were late too.
 //
@@ -93,7 +93,7 @@ export class DiskLatency {
     const busyMs = totalMs - this.#startTotals.totalMs;
     if (busyMs === 0) return 0;
     const latencyMs = (totalSquaredMs - this.#startTotals.totalSquaredMs) / busyMs;
-    // After a stall, the late tick may begin a new second before the write's callback runs.
+    // After a hang, the late tick may begin a new second before the write's callback runs.
     const delayMs = Math.max(this.#tickDelayMs, this.#previousTickDelayMs);
     if (latencyMs > SLOW_WRITE_MS && delayMs > MAX_TICK_DELAY_RATIO * latencyMs) return 0;
     return Math.max(1, Math.round(latencyMs));

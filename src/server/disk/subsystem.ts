@@ -1,6 +1,6 @@
 // Builds the detection of a bad disk, and the responses to it:
 //
-//   hung (disk-stall.ts)     ─► move the clients (client-shedding.ts) and leadership
+//   hung (disk-hang.ts)     ─► move the clients (client-shedding.ts) and leadership
 //   slow (disk-latency.ts)   ─► move leadership (leader/placement.ts)
 
 import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
@@ -9,16 +9,16 @@ import type { ClusterSubsystem } from "../cluster/subsystem.ts";
 import type { MemberCore } from "../core.ts";
 import type { EventLog } from "../usage/event-log.ts";
 import { ClientShedding } from "./client-shedding.ts";
+import { DiskHang } from "./disk-hang.ts";
 import { DiskLatency } from "./disk-latency.ts";
-import { DiskStall } from "./disk-stall.ts";
 
 export interface DiskHealthSubsystem {
-  readonly stall: DiskStall;
+  readonly hang: DiskHang;
   readonly shedding: Pick<ClientShedding, "isActive" | "sheds">;
-  /** True while the disk is stalled, or the member is still shedding its clients. */
+  /** True while the disk is hung, or the member is still shedding its clients. */
   readonly failsHealthChecks: boolean;
   /**
-   * Calls `listener` after each change of `stall.isStalled` or `shedding.isActive`, until the
+   * Calls `listener` after each change of `hang.isHung` or `shedding.isActive`, until the
    * returned function is called.
    */
   subscribe(listener: () => void): () => void;
@@ -28,7 +28,7 @@ export interface DiskHealthSubsystem {
   respond(): void;
   report(): Pick<
     MemberReport,
-    "walSyncMs" | "diskStalled" | "sheddingClients" | "diskStallMs" | "longestDiskStallMs"
+    "walSyncMs" | "diskHung" | "sheddingClients" | "diskHangMs" | "longestDiskHangMs"
   >;
 }
 
@@ -49,21 +49,21 @@ export function createDiskHealth(
   const onChange = (): void => {
     for (const listener of [...listeners]) listener();
   };
-  const diskStall = new DiskStall({ ...core, onChange });
+  const diskHang = new DiskHang({ ...core, onChange });
   const diskLatency = new DiskLatency({ clock, pauses, walMetrics: wal.metrics });
   const shedding = new ClientShedding({
     ...core,
     admission: writer,
     peerStatus,
     events,
-    diskStall,
+    diskHang,
     onChange,
   });
   return {
-    stall: diskStall,
+    hang: diskHang,
     shedding,
     get failsHealthChecks() {
-      return diskStall.isStalled || shedding.isActive;
+      return diskHang.isHung || shedding.isActive;
     },
     subscribe(listener) {
       listeners.add(listener);
@@ -71,15 +71,15 @@ export function createDiskHealth(
     },
     measure() {
       diskLatency.tick();
-      diskStall.tick();
+      diskHang.tick();
     },
     respond: () => shedding.tick(),
     report: () => ({
       walSyncMs: diskLatency.history(),
-      diskStalled: diskStall.isStalled,
+      diskHung: diskHang.isHung,
       sheddingClients: shedding.isActive,
-      diskStallMs: Math.round(diskStall.waitMs),
-      longestDiskStallMs: Math.round(diskStall.longestWaitMs),
+      diskHangMs: Math.round(diskHang.waitMs),
+      longestDiskHangMs: Math.round(diskHang.longestWaitMs),
     }),
   };
 }

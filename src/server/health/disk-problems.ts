@@ -7,17 +7,17 @@ import { type KnownProblem, newProblem } from "../../wire/problem-table.ts";
 import { HISTORY_SECONDS, isDiskSlow, SLOW_WRITE_MS, slowLatencies } from "../disk/disk-latency.ts";
 import { type Cluster, namesOf, onHost, type ReportingMember } from "./observation.ts";
 
-export function stalledDiskProblems({ reporting, voters }: Cluster): KnownProblem[] {
-  const writers = voters.filter(({ reachable, report }) => reachable && !report?.diskStalled);
+export function hungDiskProblems({ reporting, voters }: Cluster): KnownProblem[] {
+  const writers = voters.filter(({ reachable, report }) => reachable && !report?.diskHung);
   const canCommit = writers.length >= quorumOf(voters.length);
   const missing = voters.filter(({ reachable }) => !reachable);
   return reporting.flatMap((member) => {
-    const { diskStalled, sheddingClients } = member.report;
-    if (!diskStalled) return sheddingClients ? recoveringProblem(member) : [];
+    const { diskHung, sheddingClients } = member.report;
+    if (!diskHung) return sheddingClients ? recoveringProblem(member) : [];
     const name = displayName(member);
     const isBlocking = !canCommit && member.role !== "learner";
     const details = [
-      `${name} has been waiting for a disk operation for ${shortDurationText(member.report.diskStallMs)}.`,
+      `${name} has been waiting for a disk operation for ${shortDurationText(member.report.diskHangMs)}.`,
       sheddingClients
         ? `${name} has disconnected its clients, and will return to service by itself when the disk recovers.`
         : `${name} is keeping its clients, because it has no evidence that other members can serve them better. Their requests may time out.`,
@@ -29,10 +29,10 @@ export function stalledDiskProblems({ reporting, voters }: Cluster): KnownProble
           : `The remaining members are too few for a quorum. Start or reconnect ${namesOf(missing)}.`,
       );
     }
-    return newProblem("disk-stalled", {
+    return newProblem("disk-hung", {
       severity: isBlocking ? "CRITICAL" : "WARNING",
       memberId: member.id,
-      summary: `${name}'s disk is stalled`,
+      summary: `${name}'s disk is hung`,
       details,
       checks: [onHost("dmesg | tail -n 30", member), onHost("iostat -x 1 5", member)],
     });
@@ -40,9 +40,9 @@ export function stalledDiskProblems({ reporting, voters }: Cluster): KnownProble
 }
 
 function recoveringProblem(member: ReportingMember): KnownProblem {
-  return newProblem("disk-stalled", {
+  return newProblem("disk-hung", {
     memberId: member.id,
-    summary: `${displayName(member)} is recovering from a disk stall`,
+    summary: `${displayName(member)} is recovering from a disk hang`,
     details: [
       "It will accept clients again once it has caught up and its disk has stayed responsive for a few seconds.",
     ],
@@ -51,7 +51,7 @@ function recoveringProblem(member: ReportingMember): KnownProblem {
 
 export function slowDiskProblems({ reporting, members }: Cluster): KnownProblem[] {
   const slowMembers = reporting.filter(
-    ({ report }) => !report.diskStalled && isDiskSlow(report.walSyncMs),
+    ({ report }) => !report.diskHung && isDiskSlow(report.walSyncMs),
   );
   const isEveryDiskSlow = members.length > 1 && slowMembers.length === members.length;
   return slowMembers.map((member) => {

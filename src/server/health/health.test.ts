@@ -122,8 +122,8 @@ test("a member that is not replicating does not count toward fault tolerance", (
   const report = TestCluster.started({ size: 3, status: true }).report(1);
   const follower = report.members.find(({ role }) => role === "follower")!;
   const { waits } = follower.report!;
-  for (const stall of [{ applyMs: 30_000 }, { commitMs: 30_000 }]) {
-    follower.report!.waits = { ...waits!, ...stall };
+  for (const wait of [{ applyMs: 30_000 }, { commitMs: 30_000 }]) {
+    follower.report!.waits = { ...waits!, ...wait };
     const observation = { uptimeMs: DAY_MS, alarms: [], leaderChanges: 0, heartbeatMs: 100 };
     assert.equal(evaluateCluster({ ...report, ...observation }).faultTolerance, 0);
   }

@@ -95,7 +95,7 @@ interface BackupStatus {
 /** What the report covers. A subsystem's `report` returns its fields of `MemberReport`. */
 export interface HealthSources {
   readonly admission: Pick<AdmissionSubsystem, "report" | "prefixQuotas" | "memory">;
-  readonly diskHealth: Pick<DiskHealthSubsystem, "report" | "stall">;
+  readonly diskHealth: Pick<DiskHealthSubsystem, "report" | "hang">;
   readonly placement: { report(): Pick<MemberReport, "leaderPriority" | "gaveUpLeadership"> };
   readonly integrity: Pick<IntegritySubsystem, "report" | "consistency">;
   readonly snapshots: Pick<SnapshotSubsystem, "report">;
@@ -367,7 +367,7 @@ export class Health {
 
   #evictedDataPaths(): string[] {
     // Listing a directory is synchronous.
-    if (this.#deps.diskHealth.stall.isSuspected) return [];
+    if (this.#deps.diskHealth.hang.isSuspected) return [];
     try {
       return this.#deps.evictedData?.list() ?? [];
     } catch {

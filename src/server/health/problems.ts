@@ -46,7 +46,7 @@ import {
 import { ratesOf, selectorText, sumRejections } from "../admission/throttle-keys.ts";
 import { DISARM_WATERMARK } from "../maintenance/policy.ts";
 import { archiveProblems, backupProblems, lostBackupProblems } from "./backup-problems.ts";
-import { slowDiskProblems, stalledDiskProblems } from "./disk-problems.ts";
+import { hungDiskProblems, slowDiskProblems } from "./disk-problems.ts";
 import { clockProblems, starvationProblems } from "./host-problems.ts";
 import {
   configDriftProblems,
@@ -75,7 +75,7 @@ type CauseCheck = (cluster: Cluster) => KnownProblem[];
 /** In the order in which they are listed, which puts a cause before its consequences. */
 const CAUSE_CHECKS: readonly CauseCheck[] = [
   quarantineProblems,
-  stalledDiskProblems,
+  hungDiskProblems,
   quorumProblems,
   divergenceProblems,
   unconfirmedDataProblems,
@@ -162,7 +162,7 @@ function statusOf(member: MemberHealth, { members, leaderId }: ClusterObservatio
   }
   if (member.report?.quarantined) return "quarantined";
   if (member.diverged) return "diverged";
-  if (member.report?.diskStalled || member.report?.sheddingClients) return "stalled";
+  if (member.report?.diskHung || member.report?.sheddingClients) return "hung";
   const reports = members.flatMap(({ reachable, report }) => (reachable && report) || []);
   if (reports.some(({ withheldFrom }) => withheldFrom.includes(member.id))) return "needs snapshot";
   const { applyMs = 0, commitMs = 0 } = member.report?.waits ?? {};

@@ -341,7 +341,10 @@ test("a transfer that stops only one voter's writes is undone", () => {
     sites.dropLargePackets(from, to);
     const seconds = sites.longestOutage(3, 55);
     assert.ok(seconds <= 18, `${seconds} s`);
-    assert.match(sites.transfers[1]!, /to m1, because writes stalled after m2 had taken over$/);
+    assert.match(
+      sites.transfers[1]!,
+      /to m1, because writes were blocked after m2 had taken over$/,
+    );
   }
 });
 

@@ -11,10 +11,10 @@
 //
 // - If it replicates nothing, it steps down. A transfer would fail, because no voter has its log.
 // - If it was chosen for its settings, it is on probation, and hands over if any voter's writes
-//   stall.
+//   hang.
 //
-// A leader whose WAL is stalled sends no heartbeats, so Raft replaces it without help. Here, a
-// stalled disk means that the database has stopped, although the WAL works.
+// A leader whose WAL is hung sends no heartbeats, so Raft replaces it without help. Here, a
+// hung disk means that the database has stopped, although the WAL works.
 
 import { attemptRpc, type Task } from "../../io/task.ts";
 import { quorumOf } from "../../raft/quorum.ts";
@@ -56,10 +56,10 @@ const MAX_BACKOFF_MS: number = 32 * 60_000;
 /** Setbacks are remembered for several times the longest backoff, up to this count. */
 const SETBACK_MEMORY_MS: number = 6 * 60 * 60_000;
 const MAX_SETBACKS = 64;
-/** For this long after a transfer, a stall is blamed on the new leader. */
+/** For this long after a transfer, a long wait is blamed on the new leader. */
 const PROBATION_MS: number = 5 * 60_000;
 /** For how many election timeouts a leader on probation may replicate nothing. */
-const PROBATION_STALL_TIMEOUTS = 3;
+const PROBATION_WAIT_TIMEOUTS = 3;
 
 /**
  * A follower needs about a second to catch up by this many entries.
@@ -100,7 +100,7 @@ export class LeaderPlacement {
   /** Every member keeps these, because any of them may be the next to decide. Oldest first. */
   #setbacks: (Omit<Setback, "agoMs"> & { readonly atMs: number })[] = [];
   /** Set if a less preferred voter has transferred leadership to this member. */
-  #probation: { readonly sinceMs: number; readonly unstalledIds: Set<bigint> } | undefined;
+  #probation: { readonly sinceMs: number; readonly unhungIds: Set<bigint> } | undefined;
   /** The last result of `#blockedPosition`, and how many further checks have had the same. */
   #blocked: { readonly position: number | undefined; checks: number } | undefined;
 
@@ -137,7 +137,7 @@ export class LeaderPlacement {
       // etcd does not say why it transfers leadership, so assume that an operator has asked for it.
       this.holdLeadership();
     } else if (this.#preferenceFor(previousId) < 0) {
-      this.#probation = { sinceMs: clock.monotonicMs(), unstalledIds: new Set() };
+      this.#probation = { sinceMs: clock.monotonicMs(), unhungIds: new Set() };
     }
   }
 
@@ -223,8 +223,8 @@ export class LeaderPlacement {
     const peerIds = raft.status().confState.voters.filter((id) => id !== memberId);
     if (peerIds.length === 0) return false;
     if (this.#isOnProbation) return true;
-    const { diskStalled, walSyncMs } = diskHealth.report();
-    if (diskStalled || this.#isSteadilySlow(walSyncMs)) return true;
+    const { diskHung, walSyncMs } = diskHealth.report();
+    if (diskHung || this.#isSteadilySlow(walSyncMs)) return true;
     if (peerIds.some((id) => this.#silentMs(id) >= SILENCE_LIMIT_MS)) return true;
     return !this.#isChosenByOperator && peerIds.some((id) => this.#preferenceFor(id) > 0);
   }
@@ -258,7 +258,7 @@ export class LeaderPlacement {
   }
 
   /**
-   * Returns undefined if this member is no longer a voter, or if its WAL is stalled.
+   * Returns undefined if this member is no longer a voter, or if its WAL is hung.
    * @param commit the commit index before the poll, which a follower that keeps up has reached
    */
   #situation(copyOf: CopyStates, commit: number): Situation | undefined {
@@ -274,7 +274,7 @@ export class LeaderPlacement {
         .sort((a, b) => latencyOf(a) - latencyOf(b)),
     );
     const leader = ranked.find(({ id }) => id === memberId);
-    if (leader === undefined || (leader.isDiskStalled && raft.isWriteOverdue)) return undefined;
+    if (leader === undefined || (leader.isDiskHung && raft.isWriteOverdue)) return undefined;
 
     const readyMs = new Map<bigint, number>();
     for (const { id, data } of ranked) {
@@ -295,7 +295,7 @@ export class LeaderPlacement {
       setbacks: this.#setbacks
         .map(({ atMs, ...setback }) => ({ ...setback, agoMs: this.#elapsedMs(atMs) }))
         .filter(({ agoMs }) => agoMs < SETBACK_MEMORY_MS),
-      hasFailedProbation: this.#isOnProbation && this.#findNewStall(ranked),
+      hasFailedProbation: this.#isOnProbation && this.#findNewWait(ranked),
       isSteadilySlow: this.#isSteadilySlow(leader.report?.walSyncMs ?? []),
       isHeld: this.#isChosenByOperator || isSendingSnapshot,
       electionMs: options.electionMs,
@@ -324,7 +324,7 @@ export class LeaderPlacement {
     }
     events.record("election", `Transferred leadership to ${name}, because ${cause}`);
     metrics.leadershipTransfers.with(reason).add();
-    if (reason === "stalled-disk" || reason === "slow-disk") this.#gaveUpAtMs = clock.monotonicMs();
+    if (reason === "hung-disk" || reason === "slow-disk") this.#gaveUpAtMs = clock.monotonicMs();
   }
 
   // --- Checking the outcome
@@ -334,20 +334,20 @@ export class LeaderPlacement {
     return this.#elapsedMs(this.#probation.sinceMs) < PROBATION_MS;
   }
 
-  /** Reports whether a voter's writes have stalled under this leader for no local cause. */
-  #findNewStall(voters: readonly RankedVoter[]): boolean {
-    const { unstalledIds } = this.#probation!;
+  /** Reports whether a voter's writes have been blocked under this leader for no local cause. */
+  #findNewWait(voters: readonly RankedVoter[]): boolean {
+    const { unhungIds } = this.#probation!;
     let hasFound = false;
-    for (const { id, report, data, isDiskSlow, isDiskStalled } of voters) {
+    for (const { id, report, data, isDiskSlow, isDiskHung } of voters) {
       const waits = report?.waits;
-      if (waits === undefined || data === "unusable" || isDiskSlow || isDiskStalled) {
-        unstalledIds.delete(id);
+      if (waits === undefined || data === "unusable" || isDiskSlow || isDiskHung) {
+        unhungIds.delete(id);
         continue;
       }
       const longestMs = Math.max(waits.commitMs, waits.applyMs, waits.writeMs);
       // A voter that is catching up after a restart or a pause reports that its reads are waiting.
-      if (Math.max(longestMs, waits.readMs) < CHECK_INTERVAL_MS) unstalledIds.add(id);
-      else if (isLongWait(longestMs) && unstalledIds.has(id)) hasFound = true;
+      if (Math.max(longestMs, waits.readMs) < CHECK_INTERVAL_MS) unhungIds.add(id);
+      else if (isLongWait(longestMs) && unhungIds.has(id)) hasFound = true;
     }
     return hasFound;
   }
@@ -364,7 +364,7 @@ export class LeaderPlacement {
       return false;
     }
     const limitMs = this.#isOnProbation
-      ? PROBATION_STALL_TIMEOUTS * Math.max(options.electionMs, CHECK_INTERVAL_MS)
+      ? PROBATION_WAIT_TIMEOUTS * Math.max(options.electionMs, CHECK_INTERVAL_MS)
       : requestTimeoutMs(options);
     return ++this.#blocked.checks * CHECK_INTERVAL_MS >= limitMs;
   }
@@ -377,7 +377,7 @@ export class LeaderPlacement {
     const { raft, memberId, options, peerStatus } = this.#deps;
     if (raft.stableIndex <= raft.commit || raft.isWriteOverdue) return undefined;
     const { confState, progress } = raft.status();
-    // A follower whose WAL is stalled is silent.
+    // A follower whose WAL is hung is silent.
     const responsive = confState.voters.filter(
       (id) =>
         id !== memberId && this.#silentMs(id) < options.electionMs && !raft.awaitsSnapshot(id),
@@ -433,8 +433,8 @@ export class LeaderPlacement {
 
 function reasonText(reason: Reason, leaderName: string): string {
   switch (reason) {
-    case "stalled-disk":
-      return `${leaderName}'s disk is stalled`;
+    case "hung-disk":
+      return `${leaderName}'s disk is hung`;
     case "reachability":
       return `it reaches voting members that ${leaderName} cannot reach`;
     case "slow-disk":
@@ -443,7 +443,7 @@ function reasonText(reason: Reason, leaderName: string): string {
       return "it has a higher leader priority";
     case "election-timeout":
       return "it has a shorter election timeout";
-    case "stalled-writes":
-      return `writes stalled after ${leaderName} had taken over`;
+    case "blocked-writes":
+      return `writes were blocked after ${leaderName} had taken over`;
   }
 }

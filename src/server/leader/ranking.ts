@@ -4,7 +4,7 @@
 // The criteria, most important first:
 //
 //   data               usable and current, then usable but lagging, then anything else
-//   stalled-disk       a leader with a stalled disk stops the whole cluster
+//   hung-disk       a leader with a hung disk stops the whole cluster
 //   reachability       a running voter that the leader cannot reach serves no clients
 //   slow-disk          a leader with a slow disk only adds latency
 //   priority           --leader-priority
@@ -38,7 +38,7 @@ export interface Voter {
 }
 
 export interface RankedVoter extends Voter {
-  readonly isDiskStalled: boolean;
+  readonly isDiskHung: boolean;
   /** The number of running voters to which its link is down. */
   readonly unreachedCount: number;
   readonly isDiskSlow: boolean;
@@ -48,7 +48,7 @@ export interface RankedVoter extends Voter {
 
 const CRITERIA = [
   "data",
-  "stalled-disk",
+  "hung-disk",
   "reachability",
   "slow-disk",
   "priority",
@@ -59,7 +59,7 @@ export type Criterion = (typeof CRITERIA)[number];
 /** A higher score is better. */
 const SCORES: Readonly<Record<Criterion, (voter: RankedVoter) => number>> = {
   data: (voter) => DATA_STATES.indexOf(voter.data),
-  "stalled-disk": (voter) => (voter.isDiskStalled ? 0 : 1),
+  "hung-disk": (voter) => (voter.isDiskHung ? 0 : 1),
   reachability: (voter) => -voter.unreachedCount,
   "slow-disk": (voter) => (voter.isDiskSlow ? 0 : 1),
   priority: (voter) => voter.priority,
@@ -74,7 +74,7 @@ export function rankVoters(voters: readonly Voter[]): RankedVoter[] {
     const { report } = voter;
     return {
       ...voter,
-      isDiskStalled: report?.diskStalled ?? false,
+      isDiskHung: report?.diskHung ?? false,
       unreachedCount: running.filter((other) => isLinkDown(voter, other)).length,
       isDiskSlow: report !== undefined && (report.sheddingClients || isDiskSlow(report.walSyncMs)),
       priority: report?.leaderPriority ?? 0,

@@ -3,14 +3,14 @@
 // A transfer delays writes and restarts the TTL of every lease, so a tie never causes one, and each
 // reason has its own hysteresis:
 //
-//   stalled-disk       none, because any working voter is better
+//   hung-disk       none, because any working voter is better
 //   reachability       the voter's links have worked for 5 s
 //   slow-disk          a quorum has much faster disks (disk-comparison.ts)
 //   priority and       the voter's links have worked for 30 s, and no operator has chosen this
 //   election-timeout   leader
-//   stalled-writes     none, because it undoes a transfer that only the settings had asked for
+//   blocked-writes     none, because it undoes a transfer that only the settings had asked for
 //
-// Each voter has one backoff. Except for a stalled disk, it waits twice as long each time that it
+// Each voter has one backoff. Except for a hung disk, it waits twice as long each time that it
 // loses leadership or fails to take over, so that leadership stops returning to a flapping host or
 // link. A voter that has given up leadership because of its disk gets it back only to end an
 // outage. If leading is what makes a disk slow, leadership therefore visits each member once and
@@ -24,12 +24,12 @@ import { advantageOf, isSilent, linkOf, type RankedVoter, workingMs } from "./ra
 
 /** A leader with unusable data is quarantined and resigns, so data is never the reason. */
 export const REASONS = [
-  "stalled-disk",
+  "hung-disk",
   "reachability",
   "slow-disk",
   "priority",
   "election-timeout",
-  "stalled-writes",
+  "blocked-writes",
 ] as const;
 export type Reason = (typeof REASONS)[number];
 
@@ -37,8 +37,8 @@ export type Reason = (typeof REASONS)[number];
 const STABLE_MS = 30_000;
 /** How long a voter that has lost leadership is first passed over as the cure for a fault. */
 const FAULT_BACKOFF_MS = 5000;
-/** A stalled leader has no writes to lose, so it repeats a failed transfer at a fixed interval. */
-const STALLED_RETRY_MS = 3000;
+/** A hung leader has no writes to lose, so it repeats a failed transfer at a fixed interval. */
+const HUNG_RETRY_MS = 3000;
 
 /** An observation of this member that counts toward a voter's backoff. */
 export interface Setback {
@@ -56,7 +56,7 @@ export interface Situation {
   readonly readyMs: ReadonlyMap<bigint, number>;
   /** Oldest first. */
   readonly setbacks: readonly Setback[];
-  /** True if this leader was chosen for its settings, and a voter's writes have stalled since. */
+  /** True if this leader was chosen for its settings, and a voter's writes are now blocked. */
   readonly hasFailedProbation: boolean;
   /** True if the leader's disk has been slow throughout a period in which it has led. */
   readonly isSteadilySlow: boolean;
@@ -98,16 +98,16 @@ function reasonToPrefer(voter: RankedVoter, situation: Situation): Reason | unde
   if (!situation.hasFailedProbation) return undefined;
   const { priority, hasLongElectionTimeout } = leader;
   const isWorse = advantageOf(leader, { ...voter, priority, hasLongElectionTimeout }) !== undefined;
-  return isWorse ? undefined : "stalled-writes";
+  return isWorse ? undefined : "blocked-writes";
 }
 
 function curesSlowDisk(voter: RankedVoter, situation: Situation): boolean {
   const { leader, ranked, readyMs, isSteadilySlow } = situation;
   if (!isSteadilySlow) return false;
-  const isFast = ({ report, isDiskSlow, isDiskStalled }: RankedVoter): boolean =>
+  const isFast = ({ report, isDiskSlow, isDiskHung }: RankedVoter): boolean =>
     report !== undefined &&
     !isDiskSlow &&
-    !isDiskStalled &&
+    !isDiskHung &&
     isMuchFaster(report.walSyncMs, leader.report?.walSyncMs ?? []);
   // An etcd member reports no latency. It is keeping up, so it counts toward the quorum, but it is
   // never chosen for its disk.
@@ -118,7 +118,7 @@ function curesSlowDisk(voter: RankedVoter, situation: Situation): boolean {
 function isJustified(reason: Reason, voter: RankedVoter, situation: Situation): boolean {
   const setbacks = situation.setbacks.filter(({ memberId }) => memberId === voter.id);
   const failures = setbacks.filter(({ kind }) => kind === "failed-transfer");
-  if (reason === "stalled-disk") return haveNoneWithin(failures, STALLED_RETRY_MS);
+  if (reason === "hung-disk") return haveNoneWithin(failures, HUNG_RETRY_MS);
   const { report } = voter;
   const { leader, electionMs, maxWaitMs, isHeld } = situation;
   // The followers would time out between two of its heartbeats.
@@ -126,7 +126,7 @@ function isJustified(reason: Reason, voter: RankedVoter, situation: Situation): 
   const hasBackedOff = (counted: readonly Setback[]): boolean =>
     haveNoneWithin(counted, backoffMs(FAULT_BACKOFF_MS, counted.length, maxWaitMs));
   const involuntary = setbacks.filter(({ kind }) => kind !== "handed-over");
-  if (reason === "stalled-writes") return hasBackedOff(involuntary);
+  if (reason === "blocked-writes") return hasBackedOff(involuntary);
   if (reason === "reachability") {
     // An arbiter that has handed leadership back must be available again without delay. That
     // cannot cause flapping, because the way back has its own backoff.

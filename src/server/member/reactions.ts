@@ -67,7 +67,7 @@ export class Reactions implements ApplyListener {
     const { raft, replication, peers, cluster } = this.#deps;
     const { admission, health, pauses, snapshots, diskHealth } = this.#deps;
     raft.tick();
-    // No Ready reports a leader change while the disk is stalled.
+    // No Ready reports a leader change while the disk is hung.
     health.elections.update();
     replication.proposals.expire();
     peers.tick();
@@ -81,7 +81,7 @@ export class Reactions implements ApplyListener {
     health.followerLag.tick();
     health.outages.tick();
     if (this.#isQuarantined) return;
-    if (diskHealth.stall.isStalled) replication.reads.expireDuringStall();
+    if (diskHealth.hang.isHung) replication.reads.expireDuringHang();
     diskHealth.respond();
     this.#deps.placement.tick();
     admission.flowControl.tick();

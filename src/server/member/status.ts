@@ -40,11 +40,11 @@ export class MemberStatus {
     return this.#quarantine.phase !== undefined;
   }
 
-  get isDiskStalled(): boolean {
-    return this.#diskHealth.stall.isStalled;
+  get isDiskHung(): boolean {
+    return this.#diskHealth.hang.isHung;
   }
 
-  /** True while this member rejects clients because its disk is stalled. */
+  /** True while this member rejects clients because its disk is hung. */
   get isSheddingClients(): boolean {
     return this.#diskHealth.shedding.isActive;
   }

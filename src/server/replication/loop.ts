@@ -12,7 +12,7 @@
 // Some peer messages need not wait for the write in progress: acknowledgments that commit
 // previously written entries, heartbeats and forwarded requests. They are handled during the write
 // (`Raft.earlyReady`). Heartbeats and their responses stop once the write has taken a whole tick
-// (`Raft.isWriteOverdue`), so that a member with a stalled disk counts as failed.
+// (`Raft.isWriteOverdue`), so that a member with a hung disk counts as failed.
 //
 // Entries that are slow to apply wait in a queue (apply-queue.ts) while the loop continues. The
 // loop waits for that queue to drain in three cases: when the queue is full, after a conf change

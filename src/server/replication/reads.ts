@@ -331,11 +331,11 @@ export class Reads implements ReadBarrier {
   }
 
   /**
-   * Called on every tick while the disk is stalled, so that waiting reads do not pile up. On a
+   * Called on every tick while the disk is hung, so that waiting reads do not pile up. On a
    * working disk, a confirmed read waits for as long as its client does, as in etcd.
    */
-  expireDuringStall(): void {
-    // No Ready cycle begins during a stall, and only reads that are part of a round time out.
+  expireDuringHang(): void {
+    // No Ready cycle begins during a hang, and only reads that are part of a round time out.
     this.maybeStartRound();
     const expiredBeforeMs = this.#clock.monotonicMs() - this.#timeoutMs;
     const expired = this.#unapplied.filter(({ sinceMs }) => sinceMs < expiredBeforeMs);

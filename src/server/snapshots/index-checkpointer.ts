@@ -79,7 +79,7 @@ interface IndexCheckpointerDeps {
   readonly state: State;
   readonly backend: Backend;
   readonly dataDir: DataDir;
-  readonly diskStall: { readonly isSuspected: boolean };
+  readonly diskHang: { readonly isSuspected: boolean };
   /**
    * The size of the records that were read at startup because the checkpoint did not cover them.
    */
@@ -135,7 +135,7 @@ export class IndexCheckpointer {
     const { clock } = this.#deps;
     for (;;) {
       yield* sleep(clock, INTERVAL_MS);
-      if (this.#deps.diskStall.isSuspected) continue;
+      if (this.#deps.diskHang.isSuspected) continue;
       const hasPaused = clock.monotonicMs() - this.#endedAtMs >= PAUSE_FACTOR * this.#tookMs;
       const isDue = this.#uncheckpointedBytes >= MAX_STARTUP_READ_BYTES || this.#journalFill > 1;
       if (isDue && hasPaused && !this.#isSaving) yield* this.#save();

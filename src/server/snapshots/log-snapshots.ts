@@ -73,7 +73,7 @@ export interface LogSnapshotDeps {
   readonly metrics: ServerMetrics;
   readonly options: LogSnapshotOptions;
   readonly snapshotIndex: number;
-  readonly diskStall: { readonly isSuspected: boolean };
+  readonly diskHang: { readonly isSuspected: boolean };
   /**
    * Called before a snapshot is saved. Continuous backup delays `proceed` until it has archived the
    * entries up to `index`, because a member that restarts cannot read the entries before its latest
@@ -237,7 +237,7 @@ export class LogSnapshots {
     const { clock, wal, backend, dataDir, options } = this.#deps;
     for (;;) {
       yield* sleep(clock, PURGE_INTERVAL_MS);
-      if (this.#deps.diskStall.isSuspected) continue;
+      if (this.#deps.diskHang.isSuspected) continue;
       if (options.maxWals > 0) wal.purge(options.maxWals);
       // Delete databases that were received from the leader but never installed. Raft ignores a
       // snapshot that arrives too late, which leaves its database file on disk.

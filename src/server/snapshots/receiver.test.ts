@@ -36,7 +36,7 @@ function transfer(availableBytes = Infinity) {
     raft: { commit: 0, step: () => assert.fail("raft got the snapshot") },
     metrics: new ServerMetrics(),
     installer: { onCheckpointReceived: () => {}, onTransferEnded: () => {} },
-    diskStall: { isStalled: false },
+    diskHang: { isHung: false },
     wake: () => {},
     onRepairSnapshot: () => assert.fail("the repair got the snapshot"),
   });

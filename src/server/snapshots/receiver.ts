@@ -58,7 +58,7 @@ interface SnapshotReceiverDeps extends FetchDeps {
   readonly metrics: ServerMetrics;
   readonly raft: Pick<Raft, "commit" | "step">;
   readonly installer: Pick<SnapshotInstaller, "onCheckpointReceived" | "onTransferEnded">;
-  readonly diskStall: { readonly isStalled: boolean };
+  readonly diskHang: { readonly isHung: boolean };
   /** Notifies the Ready loop that Raft has work. */
   readonly wake: () => void;
   /**
@@ -79,12 +79,12 @@ export class SnapshotReceiver {
 
   /** `urls` are the sender's peer URLs. */
   receive(message: Message, urls: readonly string[]): SnapshotSink {
-    const { tasks, dataDir, diskStall } = this.#deps;
+    const { tasks, dataDir, diskHang } = this.#deps;
     const index = message.snapshot?.metadata?.index ?? 0;
     if (index === 0) return new RejectingSink(new Error("the snapshot message has no index"));
     if (tasks.isCanceled) return new RejectingSink(new Error(STOPPING));
     // Creating the file is synchronous, and would block the whole member.
-    if (diskStall.isStalled) return new RejectingSink(new Error("the disk is stalled"));
+    if (diskHang.isHung) return new RejectingSink(new Error("the disk is hung"));
     const path = `${dataDir.snapDirectory}/tmp-${index}-${this.#transferCount++}.snap.db`;
     this.#lastTransfer?.supersede();
     const transfer = new IncomingSnapshot(this.#deps, { message, urls, path });

@@ -27,7 +27,7 @@ interface SnapshotSubsystemDeps {
   readonly snapshotIndex: number;
   readonly startupReadBytes: number;
   readonly watch: WatchableStore;
-  readonly diskStall: { readonly isSuspected: boolean; readonly isStalled: boolean };
+  readonly diskHang: { readonly isSuspected: boolean; readonly isHung: boolean };
   readonly peerStatus: {
     readonly hasEtcdPeer: boolean;
     runsEtcd(id: bigint): boolean;
@@ -42,9 +42,9 @@ interface SnapshotSubsystemDeps {
 }
 
 export function createSnapshots(core: MemberCore, deps: SnapshotSubsystemDeps): SnapshotSubsystem {
-  const { snapshotIndex, startupReadBytes, diskStall, peerStatus, sourceCheck } = deps;
+  const { snapshotIndex, startupReadBytes, diskHang, peerStatus, sourceCheck } = deps;
   const { memory, spareDiskBytes, beforeTruncation, onRepairSnapshot } = deps;
-  const checkpointer = new IndexCheckpointer({ ...core, startupReadBytes, diskStall });
+  const checkpointer = new IndexCheckpointer({ ...core, startupReadBytes, diskHang });
   const catchUp = new WalCatchUp({
     ...core,
     quotaBytes: core.state.quota.quotaBytes,
@@ -52,7 +52,7 @@ export function createSnapshots(core: MemberCore, deps: SnapshotSubsystemDeps): 
     runsEtcd: (id) => peerStatus.runsEtcd(id),
     neededByPeers: () => peerStatus.neededWalIndexes(),
   });
-  const log = new LogSnapshots({ ...core, catchUp, snapshotIndex, diskStall, beforeTruncation });
+  const log = new LogSnapshots({ ...core, catchUp, snapshotIndex, diskHang, beforeTruncation });
   const sender = new SnapshotSender({ ...core, sourceCheck, catchUp, checkpointer });
   const installer = new SnapshotInstaller({
     ...core,
@@ -63,7 +63,7 @@ export function createSnapshots(core: MemberCore, deps: SnapshotSubsystemDeps): 
       sizeBytes < spareDiskBytes() && !Number.isFinite(memory.maxHistoryRecords),
     onReplaced: deps.onInstalled,
   });
-  const receiver = new SnapshotReceiver({ ...core, installer, diskStall, onRepairSnapshot });
+  const receiver = new SnapshotReceiver({ ...core, installer, diskHang, onRepairSnapshot });
   return {
     log,
     checkpointer,

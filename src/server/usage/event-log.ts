@@ -20,7 +20,7 @@ import { EventFile, MAX_TEXT_BYTES, type StoredEvent } from "./event-file.ts";
 const MAX_EVENTS_PER_KIND = 50;
 
 type EventKind =
-  | ("startup" | "shutdown" | "quarantine" | "repair" | "disk-stall" | "peer" | "quorum")
+  | ("startup" | "shutdown" | "quarantine" | "repair" | "disk-hang" | "peer" | "quorum")
   | ("election" | "membership" | "compaction" | "maintenance" | "backup" | "exit");
 
 const LIFECYCLE_KINDS: readonly string[] = ["startup", "shutdown", "exit", "quarantine", "repair"];

@@ -1,7 +1,7 @@
 // Freezes the file system that holds one member's data and log, with real processes. It needs root,
-// a loop device and fsfreeze. The decisions are tested in test/simulation/disk-stall.test.ts.
+// a loop device and fsfreeze. The decisions are tested in test/simulation/disk-hang.test.ts.
 //
-// @nightly because it has to wait for real stalls.
+// @nightly because it has to wait for real hangs.
 
 import assert from "node:assert/strict";
 import { execFileSync, spawnSync } from "node:child_process";
@@ -16,7 +16,7 @@ import { programPath } from "../../support/programs.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { atIntervals, until, within } from "../../support/until.ts";
 
-/** Generous, because members wait for up to 20 s if the host's own disk has been stalling. */
+/** Generous, because members wait for up to 20 s if the host's own disk has been hanging. */
 const REACTION_MS = 40_000;
 const RESPONSE_MS = 10_000;
 
@@ -77,11 +77,11 @@ for (const role of ["follower", "leader"]) {
     assert.deepEqual(rejected.frames, []);
     assert.equal((await get(victim, "/readyz")).status, 503);
     assert.equal((await get(victim, "/livez")).status, 200);
-    assert.match(etcdctl([victim.endpoint], "status"), /m1's disk is stalled/);
+    assert.match(etcdctl([victim.endpoint], "status"), /m1's disk is hung/);
     await until(async () => !(await isLeader(victim)), { ...atIntervals, waitMs: REACTION_MS });
 
     execFileSync("fsfreeze", ["--unfreeze", volume]);
     await victim.untilHealthy(REACTION_MS);
-    assert.match(readFileSync(logPath, "utf8"), /disk is stalled.*shedding clients/s);
+    assert.match(readFileSync(logPath, "utf8"), /disk is hung.*shedding clients/s);
   });
 }

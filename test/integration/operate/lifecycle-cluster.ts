@@ -27,7 +27,7 @@ const POLLING = { next: () => sleep(200), waitMs: 60_000 };
  * last few minutes or the load on the test host.
  */
 const INCIDENTAL =
-  /was killed \d+ times|failed in the last minute|clients' writes|disk is slow|disk is stalled/;
+  /was killed \d+ times|failed in the last minute|clients' writes|disk is slow|disk is hung/;
 
 type Health = "HEALTHY" | "DEGRADED" | "CRITICAL" | "UNKNOWN";
 const HEALTH_BY_EXIT_CODE: readonly Health[] = ["HEALTHY", "DEGRADED", "CRITICAL", "UNKNOWN"];

@@ -100,7 +100,7 @@ const FAULTS = {
   hungDisk({ node }: Scene): Fault {
     const { disk } = node.machine;
     disk.hang();
-    return { description: "", codes: ["disk-stalled"], nodes: [node], end: () => disk.resume() };
+    return { description: "", codes: ["disk-hung"], nodes: [node], end: () => disk.resume() };
   },
 
   slowDisk({ cluster, node, random }: Scene): Fault {

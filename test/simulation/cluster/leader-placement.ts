@@ -99,7 +99,7 @@ export class PlacementOracle {
     const { faults, leaderPriorities, checksDiagnosis } = this.#cluster.plan;
     if (reason === "election-timeout") return false;
     if (reason === "priority") return leaderPriorities.length > 0;
-    if (reason === "stalled-writes") {
+    if (reason === "blocked-writes") {
       return (
         leaderPriorities.length > 0 && (faults.size > 0 || this.#hasCutLink || checksDiagnosis)
       );

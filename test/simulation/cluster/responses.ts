@@ -3,8 +3,8 @@
 // and the response. A serializable read may return any committed revision.
 
 import {
+  HUNG_ERROR,
   RETRY_ELSEWHERE_ERROR,
-  STALLED_ERROR,
   THROTTLED_ERROR,
 } from "../../../src/server/admission/admission.ts";
 import { QUARANTINED_ERROR } from "../../../src/server/replication/internal-error.ts";
@@ -72,7 +72,7 @@ const TRANSIENT_ERRORS: ReadonlySet<RpcError> = new Set([
   Errors.Stopped,
   QUARANTINED_ERROR,
   RETRY_ELSEWHERE_ERROR,
-  STALLED_ERROR,
+  HUNG_ERROR,
   THROTTLED_ERROR,
   Errors.RequestTooManyRequests,
   Errors.NotSupportedForLearner,

@@ -61,7 +61,7 @@ const LOST_VOTERS: Partial<Record<ProblemCode, number>> = {
   "clock-skew": 0,
   "member-unreachable": 1,
   "member-partitioned": 1,
-  "disk-stalled": 1,
+  "disk-hung": 1,
   "link-down": 1,
   "link-one-way": 1,
   "link-mtu": 1,
@@ -174,8 +174,8 @@ export class StatusOracle {
       if (this.#isTrueSymptom(fault, problem)) continue;
       if (!isDue && isEarlySign(fault, problem)) continue;
       // Replacing a leader can take four election timeouts, during which no member commits.
-      const isStalled = problem.code === "member-not-serving" && problem.severity !== "CRITICAL";
-      if (!isDue && isStalled && this.#hasHitLeader) continue;
+      const isWaiting = problem.code === "member-not-serving" && problem.severity !== "CRITICAL";
+      if (!isDue && isWaiting && this.#hasHitLeader) continue;
       // A leader whose heartbeats pass but whose entries do not commits nothing until it resigns.
       const blocksCommits = this.#hasHitLeader && fault.codes.includes("link-mtu");
       if (!isDue && blocksCommits && hasCode(problem, "writes-not-committing")) continue;

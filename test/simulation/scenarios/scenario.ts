@@ -29,7 +29,7 @@
 //   await 1 applying snapshot       wait until member 1 next logs this message
 //   campaign 1                      start an election immediately, as on MsgTimeoutNow
 //   respond 3 MS                    advance time while the leader receives delayed heartbeat
-//                                   responses from member 3, which a stalled disk has silenced
+//                                   responses from member 3, which a hung disk has silenced
 //   watch 1 a [from=5] [progress]   create a watcher, whose events are checked at the end
 //   defrag 1                        start a defragmentation
 //   shrink 1                        the same, but as if it had already caught up with the leader

@@ -708,12 +708,12 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
       }
     },
   },
-  "stalled-disk": {
+  "hung-disk": {
     description: "m3's disk has been hung for 30 s.",
     status: "DEGRADED",
     inject: hangAndWait(30, 3),
   },
-  "stalled-disks": {
+  "hung-disks": {
     description: "The disks of m2 and m3 have been hung for 30 s.",
     status: "CRITICAL",
     inject: hangAndWait(30, 2, 3),

@@ -110,13 +110,13 @@ for (const [condition, syncMs, slowNames] of [
   });
 }
 
-test("the leader stays if a shared disk stalls, even if its own stalls end last", () => {
+test("the leader stays if a shared disk hangs, even if its own hangs end last", () => {
   const fixture = new Fixture();
-  for (const stallMs of [2000, 5000, 9000]) {
-    fixture.setSyncMs(stallMs, stallMs - 500, stallMs - 500);
+  for (const hangMs of [2000, 5000, 9000]) {
+    fixture.setSyncMs(hangMs, hangMs - 500, hangMs - 500);
     fixture.write(1);
     fixture.setSyncMs(FAST_MS, FAST_MS, FAST_MS);
-    fixture.write(stallMs / 1000 + 1);
+    fixture.write(hangMs / 1000 + 1);
   }
   assert.deepEqual([fixture.leaderNumber, fixture.transferCount], [1, 0]);
 });

@@ -1,16 +1,16 @@
-// The timings of stall detection (disk-stall.ts) and client shedding (client-shedding.ts), which
+// The timings of hang detection (disk-hang.ts) and client shedding (client-shedding.ts), which
 // depend on each other. After a WAL write hangs:
 //
-//   0 ──────── SUSPECT_MS ──────────────────────────── WAL_STALL_MS
+//   0 ──────── SUSPECT_MS ──────────────────────────── WAL_HANG_MS
 //              starts to poll the peers,               fails its health checks, and sheds its
 //              and collects EVIDENCE_MS of evidence    clients if it has the evidence
 
 import { assert } from "../../base/assert.ts";
 
 /** As long as possible, while still leaving time to move all clients within 5 s of a hang. */
-export const WAL_STALL_MS = 3500;
+export const WAL_HANG_MS = 3500;
 /** The limit after which CockroachDB terminates a node. No working disk takes this long. */
-export const DATABASE_STALL_MS = 20_000;
+export const DATABASE_HANG_MS = 20_000;
 /** A wait that is long enough to suspect a hang. etcd logs a slow fdatasync from here on. */
 export const SUSPECT_MS = 1000;
 /** A responsive disk keeps each class of operations below this fraction of its limit. */
@@ -31,8 +31,8 @@ export const PEER_WAIT_RATIO = 0.125;
 
 // The first poll only records the peers' applied indexes, and the last one may come a pause late.
 assert(
-  SUSPECT_MS + EVIDENCE_MS + 2 * EVIDENCE_POLL_MS <= WAL_STALL_MS,
-  "the evidence for shedding clients is not ready when a stall is declared",
+  SUSPECT_MS + EVIDENCE_MS + 2 * EVIDENCE_POLL_MS <= WAL_HANG_MS,
+  "the evidence for shedding clients is not ready when a hang is declared",
 );
 assert(EVIDENCE_POLL_MS < PEER_WAIT_MS, "a healthy peer's progress expires between two polls");
-assert(WAL_STALL_MS <= DATABASE_STALL_MS, "the WAL has a longer stall limit than the database");
+assert(WAL_HANG_MS <= DATABASE_HANG_MS, "the WAL has a longer hang limit than the database");

@@ -2,7 +2,7 @@
 // hung disk stops.
 //
 // Operations are divided into three classes. A class is *waiting* while it has an operation in
-// flight and completes none, and the disk is *stalled* once a class has waited for its limit:
+// flight and completes none, and the disk is *hung* once a class has waited for its limit:
 //
 //   WAL writes         small, and every request depends on them       3.5 s
 //   database writes    one sync may cover gigabytes, and a member     20 s
@@ -12,7 +12,7 @@
 // for backups, are ignored. Time counts only while this process runs, because a paused process
 // has merely not seen its completions yet. An idle member notices a hang at its next write.
 //
-// A stalled member fails its health checks. client-shedding.ts decides whether it also disconnects
+// A hung member fails its health checks. client-shedding.ts decides whether it also disconnects
 // its clients.
 
 import type { Logger } from "../../base/log.ts";
@@ -20,38 +20,38 @@ import type { Clock } from "../../io/io.ts";
 import type { OperationCounts, TrackedDisk } from "../../io/tracked-disk.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import type { PauseMeter } from "../pause-meter.ts";
-import { DATABASE_STALL_MS, RESPONSIVE_RATIO, SUSPECT_MS, WAL_STALL_MS } from "./stall-timings.ts";
+import { DATABASE_HANG_MS, RESPONSIVE_RATIO, SUSPECT_MS, WAL_HANG_MS } from "./hang-timings.ts";
 
 /** `longestWaitMs` covers between one and two of these periods. */
 const HISTORY_PERIOD_MS: number = 5 * 60_000;
 
-interface DiskStallDeps {
+interface DiskHangDeps {
   readonly clock: Pick<Clock, "monotonicMs">;
   readonly log: Logger;
   readonly pauses: Pick<PauseMeter, "runningMs">;
   readonly disk: Pick<TrackedDisk, "activityIn">;
   readonly dataDir: Pick<DataDir, "walDirectory" | "snapDirectory">;
-  /** Called after each change of `isStalled`. */
+  /** Called after each change of `isHung`. */
   readonly onChange: () => void;
 }
 
-export class DiskStall {
-  readonly #deps: DiskStallDeps;
+export class DiskHang {
+  readonly #deps: DiskHangDeps;
   readonly #classes: readonly OperationClass[];
   #periodEndMs = 0;
   #longestInPeriodMs = 0;
   #longestInLastPeriodMs = 0;
   #waitMs = 0;
-  #isStalled = false;
+  #isHung = false;
 
-  constructor(deps: DiskStallDeps) {
+  constructor(deps: DiskHangDeps) {
     this.#deps = deps;
     const wal = deps.disk.activityIn(deps.dataDir.walDirectory);
     const database = deps.disk.activityIn(deps.dataDir.snapDirectory);
     this.#classes = [
-      new OperationClass("WAL write", wal.writes, WAL_STALL_MS),
-      new OperationClass("database write", database.writes, DATABASE_STALL_MS),
-      new OperationClass("database read", database.reads, DATABASE_STALL_MS),
+      new OperationClass("WAL write", wal.writes, WAL_HANG_MS),
+      new OperationClass("database write", database.writes, DATABASE_HANG_MS),
+      new OperationClass("database read", database.reads, DATABASE_HANG_MS),
     ];
   }
 
@@ -78,8 +78,8 @@ export class DiskStall {
     return this.#classes.every(({ waitMs, limitMs }) => waitMs < RESPONSIVE_RATIO * limitMs);
   }
 
-  get isStalled(): boolean {
-    return this.#isStalled;
+  get isHung(): boolean {
+    return this.#isHung;
   }
 
   tick(): void {
@@ -90,7 +90,7 @@ export class DiskStall {
       this.#waitMs = Math.max(this.#waitMs, operations.waitMs);
     }
     this.#recordHistory(clock.monotonicMs());
-    this.#updateStalled();
+    this.#updateHung();
   }
 
   #recordHistory(nowMs: number): void {
@@ -102,15 +102,15 @@ export class DiskStall {
     this.#longestInPeriodMs = Math.max(this.#longestInPeriodMs, this.#waitMs);
   }
 
-  #updateStalled(): void {
+  #updateHung(): void {
     const { log, onChange } = this.#deps;
-    const stalled = this.#classes.find(({ waitMs, limitMs }) => waitMs >= limitMs);
-    if (this.#isStalled === (stalled !== undefined)) return;
-    this.#isStalled = stalled !== undefined;
-    if (stalled === undefined) log.info("disk has recovered from a stall");
+    const hung = this.#classes.find(({ waitMs, limitMs }) => waitMs >= limitMs);
+    if (this.#isHung === (hung !== undefined)) return;
+    this.#isHung = hung !== undefined;
+    if (hung === undefined) log.info("disk has recovered from a hang");
     else {
-      const waited = `${Math.round(stalled.waitMs)}ms`;
-      log.warn("disk is stalled", { operation: stalled.name, waited });
+      const waited = `${Math.round(hung.waitMs)}ms`;
+      log.warn("disk is hung", { operation: hung.name, waited });
     }
     onChange();
   }

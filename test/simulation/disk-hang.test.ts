@@ -1,4 +1,4 @@
-// How a member reacts to a hung disk: when it calls that a stall, and when it sheds its clients.
+// How a member reacts to a hung disk: when it calls that a hang, and when it sheds its clients.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -76,11 +76,11 @@ for (const role of ["follower", "leader"]) {
     cluster.world.runFor(1500);
     assert.ok(!member.diskHealth.failsHealthChecks);
     assert.equal(shedCount(cluster), 1);
-    assert.equal(member.events.timesOf("disk-stall").length, 2);
+    assert.equal(member.events.timesOf("disk-hang").length, 2);
   });
 }
 
-test("a stalled member fails its health checks, stays live, and still reports its status", async () => {
+test("a hung member fails its health checks, stays live, and still reports its status", async () => {
   const cluster = settledCluster(3);
   const member = cluster.followers[0]!;
   const api = cluster.api(member);
@@ -113,7 +113,7 @@ test("a stalled member fails its health checks, stays live, and still reports it
   ]);
 });
 
-test("a leader with a hung disk is replaced within two election timeouts, even after a shared stall", () => {
+test("a leader with a hung disk is replaced within two election timeouts, even after a shared hang", () => {
   const cluster = settledCluster(3);
   const { leader, followers } = cluster;
   const { term } = leader!.status;
@@ -121,7 +121,7 @@ test("a leader with a hung disk is replaced within two election timeouts, even a
   cluster.world.runFor(5000);
   for (const member of cluster.running) cluster.diskOf(member).resume();
   cluster.world.runFor(3000);
-  assert.equal(leader!.status.term, term, "the shared stall caused an election");
+  assert.equal(leader!.status.term, term, "the shared hang caused an election");
   hang(cluster, leader!);
   cluster.writeFor(2250, followers[0]!);
   assert.ok(followers.some(({ status }) => status.isLeader));
@@ -173,7 +173,7 @@ test("a member keeps its clients if the others are no quorum", () => {
     if (size === 3) cluster.kill(cluster.numberOf(cluster.followers[0]!));
     hang(cluster, member);
     cluster.writeFor(25_000, member);
-    assert.ok(member.diskHealth.stall.isStalled, `${size} members`);
+    assert.ok(member.diskHealth.hang.isHung, `${size} members`);
     assert.equal(shedCount(cluster), 0, `${size} members`);
   }
 });
@@ -185,10 +185,10 @@ test("a member takes its clients back if the others lose their quorum", () => {
   assert.ok(cluster.until(() => member!.status.isSheddingClients));
   cluster.kill(cluster.numberOf(other!));
   cluster.world.runFor(10_000);
-  assert.ok(member!.diskHealth.stall.isStalled && !member!.status.isSheddingClients);
+  assert.ok(member!.diskHealth.hang.isHung && !member!.status.isSheddingClients);
 });
 
-test("no member sheds its clients if a shared disk stalls, although not at the same instant", () => {
+test("no member sheds its clients if a shared disk hangs, although not at the same instant", () => {
   for (const offsetMs of [0, 500, 1000, 2500]) {
     const cluster = settledCluster(3);
     const leader = cluster.leader!;
@@ -205,7 +205,7 @@ test("no member sheds its clients if a shared disk stalls, although not at the s
   }
 });
 
-test("a member waits longer if all the others have recently stalled too", () => {
+test("a member waits longer if all the others have recently hung too", () => {
   const cluster = settledCluster(3);
   const leader = cluster.leader!;
   const [member] = cluster.followers;
@@ -220,7 +220,7 @@ test("a member waits longer if all the others have recently stalled too", () => 
   assert.equal(shedCount(cluster), 1);
 });
 
-test("a stalled leader gives way even if its backlog has stopped all writes", () => {
+test("a hung leader gives way even if its backlog has stopped all writes", () => {
   // This much memory limits the unapplied entries to 32 MiB.
   const cluster = settledCluster(3, { memoryBytes: 256 << 20 });
   const leader = cluster.leader!;
@@ -238,7 +238,7 @@ test("a stalled leader gives way even if its backlog has stopped all writes", ()
   assert.ok(leader.status.isSheddingClients && !leader.status.isLeader);
 });
 
-test("a stalled leader gives way even if the other disks are slow", () => {
+test("a hung leader gives way even if the other disks are slow", () => {
   const cluster = settledCluster(3);
   const leader = cluster.leader!;
   const { followers } = cluster;
@@ -249,7 +249,7 @@ test("a stalled leader gives way even if the other disks are slow", () => {
   assert.ok(cluster.until(() => followers.some(({ status }) => status.isLeader)));
 });
 
-test("a stalled leader gives way if a quarantined member completes the quorum", () => {
+test("a hung leader gives way if a quarantined member completes the quorum", () => {
   const cluster = settledCluster(3);
   const leader = cluster.leader!;
   const [healthy, corrupted] = cluster.followers;
@@ -286,7 +286,7 @@ test("long database commits do not keep a recovered member out of service", () =
   assert.ok(!member!.status.isSheddingClients);
 });
 
-test("reads time out on a stalled member that keeps its clients", () => {
+test("reads time out on a hung member that keeps its clients", () => {
   const cluster = settledCluster(3);
   const [member, other] = cluster.followers;
   const api = cluster.api(member!);
@@ -299,7 +299,7 @@ test("reads time out on a stalled member that keeps its clients", () => {
   assert.equal(read.error, Errors.Timeout);
 });
 
-test("a stalled member that keeps its clients reports its status without a login", () => {
+test("a hung member that keeps its clients reports its status without a login", () => {
   const cluster = settledCluster(1);
   const member = cluster.leader!;
   const api = cluster.api(member);
@@ -314,19 +314,19 @@ test("a stalled member that keeps its clients reports its status without a login
   finish(Paths.Auth.AuthEnable);
   assert.ok(finish(Paths.Admin.Status).error !== undefined);
   hang(cluster, member);
-  assert.ok(cluster.until(() => member.diskHealth.stall.isStalled));
+  assert.ok(cluster.until(() => member.diskHealth.hang.isHung));
   assert.equal(finish(Paths.Admin.Status).error, undefined);
 });
 
-test("a slow disk that keeps completing operations is not stalled", () => {
+test("a slow disk that keeps completing operations is not hung", () => {
   const cluster = settledCluster(3);
   const [member] = cluster.followers;
   cluster.diskOf(member!).syncMs = [2500, 3000];
-  member!.diskHealth.subscribe(() => assert.fail("the disk counts as stalled"));
+  member!.diskHealth.subscribe(() => assert.fail("the disk counts as hung"));
   cluster.writeFor(30_000, cluster.leader!);
 });
 
-test("a pause of the process is not a disk stall", () => {
+test("a pause of the process is not a disk hang", () => {
   const cluster = settledCluster(1);
   const member = cluster.leader!;
   hang(cluster, member);
@@ -334,5 +334,5 @@ test("a pause of the process is not a disk stall", () => {
   cluster.world.machine(1n).clock.pause(10_000);
   // The timers run before the completions are delivered.
   cluster.world.runFor(10_200);
-  assert.ok(!member.diskHealth.stall.isSuspected, `waited ${member.diskHealth.stall.waitMs} ms`);
+  assert.ok(!member.diskHealth.hang.isSuspected, `waited ${member.diskHealth.hang.waitMs} ms`);
 });
