@@ -41,3 +41,18 @@ export function shortDurationText(ms: number): string {
   if (hours > 0) return `${hours}h${rest(minutes % 60, "m")}`;
   return minutes > 0 ? `${minutes}m` : `${Math.max(0, Math.floor(ms / 1000))}s`;
 }
+
+/**
+ * Describes a time between two Unix times as "T ±5s", or as "before T" if `fromMs` is 0. `format`
+ * receives whole seconds, in milliseconds.
+ */
+export function timeWindowText(
+  fromMs: number,
+  toMs: number,
+  format: (unixMs: number) => string,
+): string {
+  if (fromMs === 0) return `before ${format(1000 * Math.ceil(toMs / 1000))}`;
+  const middleMs = 1000 * Math.round((fromMs + toMs) / 2000);
+  const errorSeconds = Math.ceil(Math.max(middleMs - fromMs, toMs - middleMs) / 1000);
+  return `${format(middleMs)} ±${formatDurationMs(1000 * errorSeconds)}`;
+}

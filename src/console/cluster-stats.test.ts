@@ -53,19 +53,29 @@ test("a cluster-wide event is listed once at its earliest time, and local events
 test("a client's counters are added up over all members", () => {
   const client = { address: "10.0.0.1", agent: "kube-apiserver" };
   const data = {
+    uptime_ms: "2000",
     readers: [{ client, reads: "2" }, { reads: "9" }],
     writers: [{ client, writes: "3" }],
     watchers: [{ client, watchers: "4" }],
   };
-  const rows = mergeClients([
-    { member: "m1", data },
-    { member: "m2", data },
-  ]);
-  assert.deepEqual(
-    rows.map((row) => [row.client?.agent, row.reads, row.writes, row.watchers]),
+  const rows = mergeClients(
+    [{ member: "m1", data: {} }],
     [
-      ["kube-apiserver", 4, 6, 8],
-      [undefined, 18, 0, 0],
+      { member: "m1", data },
+      { member: "m2", data },
+    ],
+  );
+  assert.deepEqual(
+    rows.map((row) => [
+      row.client?.agent,
+      row.reads,
+      row.writes,
+      row.watchers,
+      row.writesPerSecond,
+    ]),
+    [
+      [undefined, 18, 0, 0, 0],
+      ["kube-apiserver", 4, 6, 8, 1.5],
     ],
   );
 });

@@ -1,5 +1,6 @@
 // Merges the reports of individual members into cluster-wide charts, event logs and client tables.
 
+import { type ActivitySample, type ClientRates, clientRates } from "../client/client-rates.ts";
 import {
   type ActivityResponse,
   type ClientSelector,
@@ -89,56 +90,48 @@ export function mergeEvents(results: readonly MemberResult<EventsResponse>[]): M
     .reverse();
 }
 
-export interface ClientTotals {
-  /** Undefined for the sum of the clients that a member does not track individually. */
-  readonly client: ClientSelector | undefined;
-  reads: number;
-  readBytes: number;
-  writes: number;
-  writtenBytes: number;
-  rejected: number;
-  watchers: number;
-  unsyncedWatchers: number;
-}
-
 export function clientId(client: ClientSelector | undefined): string {
   return [client?.user, client?.certificate_name, client?.address, client?.agent].join("\n");
 }
 
-/** Adds up each client's reads, writes and watchers over all members. */
-export function mergeClients(results: readonly MemberResult<ActivityResponse>[]): ClientTotals[] {
-  const rows = new Map<string, ClientTotals>();
-  const rowFor = (client: ClientSelector | undefined): ClientTotals => {
-    const row = rows.get(clientId(client)) ?? {
-      client,
-      reads: 0,
-      readBytes: 0,
-      writes: 0,
-      writtenBytes: 0,
-      rejected: 0,
-      watchers: 0,
-      unsyncedWatchers: 0,
-    };
-    rows.set(clientId(client), row);
-    return row;
+/** Adds up each client's activity on all members between two polls. */
+export function mergeClients(
+  before: readonly MemberResult<ActivityResponse>[],
+  after: readonly MemberResult<ActivityResponse>[],
+): ClientRates<ClientSelector>[] {
+  return clientRates(
+    after.flatMap(({ member, data }) => {
+      const earlier = before.find((result) => result.member === member)?.data;
+      return data ? { before: earlier && sampleOf(earlier), after: sampleOf(data) } : [];
+    }),
+  );
+}
+
+function sampleOf(response: ActivityResponse): ActivitySample<ClientSelector> {
+  const { writers = [], readers = [], watchers = [], connections = [] } = response;
+  return {
+    uptimeMs: toNumber(response.uptime_ms),
+    writers: writers.map((row) => ({
+      client: row.client,
+      writes: toNumber(row.writes),
+      bytes: toNumber(row.bytes),
+      rejected: toNumber(row.rejected),
+    })),
+    readers: readers.map((row) => ({
+      client: row.client,
+      reads: toNumber(row.reads),
+      bytes: toNumber(row.bytes),
+    })),
+    watchers: watchers.map((row) => ({
+      client: row.client,
+      watchers: toNumber(row.watchers),
+      lagRevisions: toNumber(row.lag_revisions),
+      queuedBytes: toNumber(row.queued_bytes),
+      queuedMs: toNumber(row.queued_ms),
+    })),
+    connections: connections.map((row) => ({
+      client: row.client,
+      connections: toNumber(row.connections),
+    })),
   };
-  for (const { data } of results) {
-    for (const { client, reads, bytes } of data?.readers ?? []) {
-      const row = rowFor(client);
-      row.reads += toNumber(reads);
-      row.readBytes += toNumber(bytes);
-    }
-    for (const { client, writes, bytes, rejected } of data?.writers ?? []) {
-      const row = rowFor(client);
-      row.writes += toNumber(writes);
-      row.writtenBytes += toNumber(bytes);
-      row.rejected += toNumber(rejected);
-    }
-    for (const { client, watchers, unsynced_watchers } of data?.watchers ?? []) {
-      const row = rowFor(client);
-      row.watchers += toNumber(watchers);
-      row.unsyncedWatchers += toNumber(unsynced_watchers);
-    }
-  }
-  return [...rows.values()];
 }

@@ -1,5 +1,8 @@
 // Formats numbers and timestamps for display. Times are in the browser's time zone.
 
+import { timeWindowText } from "../base/duration-text.ts";
+import { type TimeWindow, toNumber } from "./messages.ts";
+
 const numbers = new Intl.NumberFormat("en");
 const dates = new Intl.DateTimeFormat("en", { day: "numeric", month: "short" });
 const datesWithYear = new Intl.DateTimeFormat("en", { dateStyle: "medium" });
@@ -35,6 +38,12 @@ export function formatTime(unixMs: number): string {
 export function formatTimestamp(unixMs: number, nowMs: number): string {
   const isToday = new Date(unixMs).toDateString() === new Date(nowMs).toDateString();
   return isToday ? formatTime(unixMs) : `${formatDate(unixMs, nowMs)}, ${formatTime(unixMs)}`;
+}
+
+/** Returns "14:05:09 ±5s" or "before 14:05:09". */
+export function formatTimeWindow(window: TimeWindow, nowMs: number): string {
+  const [fromMs, toMs] = [toNumber(window.after_unix_ms), toNumber(window.before_unix_ms)];
+  return timeWindowText(fromMs, toMs, (unixMs) => formatTimestamp(unixMs, nowMs));
 }
 
 /** Capitalizes `text`, unless it starts with one of `names`, which are case-sensitive. */

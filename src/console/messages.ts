@@ -154,11 +154,20 @@ export interface CostlyRequest {
 }
 
 export interface ActivityResponse {
+  readonly uptime_ms?: Int64;
+  readonly connections?: readonly ClientCounters<"connections">[];
   readonly readers?: readonly ClientCounters<"reads" | "keys" | "bytes">[];
   readonly writers?: readonly ClientCounters<"writes" | "bytes" | "rejected">[];
-  readonly watchers?: readonly ClientCounters<"streams" | "watchers" | "unsynced_watchers">[];
+  readonly watchers?: readonly ClientCounters<
+    "watchers" | "lag_revisions" | "queued_bytes" | "queued_ms"
+  >[];
   readonly costly_requests?: readonly CostlyRequest[];
   readonly slow_threshold_ms?: Int64;
   readonly expensive_keys?: Int64;
   readonly expensive_bytes?: Int64;
+}
+
+export interface TimeWindow {
+  readonly after_unix_ms?: Int64;
+  readonly before_unix_ms: Int64;
 }

@@ -196,6 +196,10 @@ const PAGES = [
   ["metrics", "metrics", "Client connections"],
   ["events", "events", "became the leader"],
   ["clients", "clients", "Readers, writers and watchers"],
+  ["leases", "leases", "Locks and elections"],
+  ["changes", "changes/%2Fshop%2F", "Revisions, newest first"],
+  ["backups", "backups", "takes no backups"],
+  ["users", "users", "Authentication is"],
   ["requests", "requests", "Max keys"],
   ["storage", "storage/%2Fregistry%2F", "Largest keys"],
   ["keys", `keys/at/${encodeURIComponent("/registry/pods/shop/web-xxxx0")}`, "kind: Pod"],
@@ -446,6 +450,56 @@ async function inspectOtherMember(page: Page, { kv }: Client): Promise<void> {
   const chart = page.locator("figure", { hasText: "Database size" });
   await chart.getByRole("listitem").last().waitFor();
   assert.match((await chart.textContent())!, /m1 \d.*m2 \d.*m3 \d/);
+}
+
+/** The page is connected to m1, and the requests go to m2. */
+async function showFacts(page: Page, { client, endpoint }: MemberProcess): Promise<void> {
+  const row = (table: string, name: RegExp): Promise<void> =>
+    page
+      .getByRole("table", { name: table, exact: true })
+      .getByRole("row", { name })
+      .first()
+      .waitFor();
+  const asPatroni = (method: string, body: object): Promise<Response> =>
+    fetch(`http://${endpoint}/v3/${method}`, {
+      method: "POST",
+      body: JSON.stringify(body),
+      headers: { "user-agent": "Patroni/4.0" },
+    });
+  const { id } = await client.lease.leaseGrant({ ttl: 3 });
+  await client.kv.put({ key: Buffer.from("/service/main/leader"), lease: id });
+  await (await asPatroni("lease/keepalive", { ID: String(id) })).text();
+
+  const watch = await asPatroni("watch", { create_request: { key: btoa("/service/main/leader") } });
+  await navigate(page, "clients");
+  await row("Clients", /Patroni\/4.0 (– ){5}[12] 1 –/);
+  await watch.body!.cancel();
+
+  await navigate(page, "changes");
+  await page.getByLabel("Key prefix").fill("/shop/");
+  await page.getByLabel("Key prefix").press("Enter");
+  await page.getByRole("button", { name: "Deletions" }).click();
+  await row("Changes", /– 1 \/shop\/cart etcdctl revert \/shop\/ --to-revision \d+ --only restore/);
+
+  await client.auth.roleAdd({ name: "shop" });
+  await client.auth.roleGrantPermission({
+    name: "shop",
+    perm: { permType: 2, key: Buffer.from("/shop/"), rangeEnd: Buffer.from("/shop0") },
+  });
+  await client.auth.userAdd({ name: "checkout", options: { noPassword: true } });
+  await client.auth.userGrantRole({ user: "checkout", role: "shop" });
+  await navigate(page, "users");
+  await row("Users", /checkout shop/);
+  await row("Roles", /shop \/shop\/\* read and write/);
+
+  await navigate(page, "backups");
+  await row("Restorable times of m1", /\d\d:\d\d .*\d\d:\d\d/);
+  await row("Full backups of m1", /\.db/);
+
+  await navigate(page, "leases");
+  await row("Locks", /\/elections\/scheduler\/ holder 127.0.0.1/);
+  await row("Locks", /waiter\s2/);
+  await row("Expired leases", /\/service\/main\/leader 127.0.0.1 Patroni\/4.0 .* revision \d+/);
 }
 
 /** Runs last, because it enables authentication on the shared cluster. */
@@ -800,7 +854,12 @@ async function startCluster(): Promise<MemberProcess[]> {
     ports.map((memberPorts, i) => {
       const name = `m${i + 1}`;
       const flags = [`--name=${name}`, `--initial-cluster=${peers.join()}`, "--console=write"];
-      if (i === 0) flags.push(`--backup-dir=${join(folder, "backups")}`, "--backup-interval=1m");
+      if (i === 0)
+        flags.push(
+          `--backup-dir=${join(folder, "backups")}`,
+          "--backup-interval=1m",
+          "--backup-continuous",
+        );
       return MemberProcess.start(
         OUR_ETCD,
         join(folder, name),
@@ -842,6 +901,7 @@ async function runScenarios(browser: Browser): Promise<void> {
     await step("create, edit and delete are guarded by revision", () => editKey(page, m1.client));
     await step("a prefix is reverted", () => revertPrefix(page, m1.client));
     await step("another member's data is shown", () => inspectOtherMember(page, m2.client));
+    await step("locks, watches, changes, users and backups are shown", () => showFacts(page, m2));
     await step("axe-core finds no violations on any page", () => checkAllPages(page));
     await step("an expired session can be renewed", () => renewSession(browser));
     await step("a certificate logs in, but not for other sites", () => certificateLogin(browser));

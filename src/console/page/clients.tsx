@@ -1,10 +1,12 @@
-// The clients page: reads, writes and watchers per client, and the active throttles.
+// The clients page: rates, connections and watches per client, and the active throttles.
 
+import { useState } from "preact/hooks";
 import { shortDurationText } from "../../base/duration-text.ts";
 import { countOf } from "../../base/english.ts";
 import { humanSize } from "../../base/human-size.ts";
-import { type ClientTotals, clientId, mergeClients } from "../cluster-stats.ts";
-import { formatCount } from "../format.ts";
+import { type ClientRates, isActive, watchLagText } from "../../client/client-rates.ts";
+import { clientId, mergeClients } from "../cluster-stats.ts";
+import { formatRounded } from "../format.ts";
 import {
   type ActivityResponse,
   type ClientSelector,
@@ -15,6 +17,7 @@ import {
 import { call, canWrite } from "./api.ts";
 import {
   Card,
+  Choice,
   ClientName,
   type Column,
   ConfirmButton,
@@ -36,6 +39,8 @@ interface Throttle {
 }
 
 const POLL_MS = 5000;
+/** Rates appear only after the second poll. */
+const RATE_POLL_MS = 2000;
 export const ACTIVITY_QUERY = { method: "admin/activity", intervalMs: POLL_MS };
 /**
  * The limit that the Throttle button sets. It is low enough to reduce the load on the cluster, but
@@ -46,7 +51,11 @@ const THROTTLED_WRITES_PER_SECOND = 10;
 type UpdateThrottle = (action: "add" | "remove", body: object) => Promise<void>;
 
 export function ClientsPage({ health }: { readonly health: HealthReport }) {
-  const activity = useMemberQuery<ActivityResponse>(health, ACTIVITY_QUERY);
+  const [view, setView] = useState<View>("now");
+  const activity = useMemberQuery<ActivityResponse>(health, {
+    ...ACTIVITY_QUERY,
+    intervalMs: RATE_POLL_MS,
+  });
   const throttles = useQuery<{ throttles?: Throttle[] }>("admin/throttle/list", {}, POLL_MS);
   const update: UpdateThrottle = async (action, body) => {
     await call(`admin/throttle/${action}`, body);
@@ -54,16 +63,35 @@ export function ClientsPage({ health }: { readonly health: HealthReport }) {
   };
   return (
     <>
-      <PageHeader title="Clients" />
+      <PageHeader title="Clients">
+        <Choice
+          label="Period"
+          options={[
+            ["now", "Now"],
+            ["totals", "Totals"],
+          ]}
+          value={view}
+          onChange={setView}
+        />
+      </PageHeader>
       <QueryResult query={activity}>
         {(results) => (
           <>
             {throttles.data?.throttles !== undefined && (
               <Throttles throttles={throttles.data.throttles} update={update} />
             )}
-            <Card title="Readers, writers and watchers" aside="Totals since each member started">
+            <Card title="Readers, writers and watchers" aside={VIEWS[view].note}>
               <MissingMembers results={results} />
-              <ClientTable clients={mergeClients(results)} update={update} />
+              {view === "now" && activity.previous === undefined ? (
+                <Placeholder>Loading…</Placeholder>
+              ) : (
+                <ClientTable
+                  key={view}
+                  view={view}
+                  clients={mergeClients(activity.previous ?? [], results)}
+                  update={update}
+                />
+              )}
             </Card>
           </>
         )}
@@ -74,32 +102,58 @@ export function ClientsPage({ health }: { readonly health: HealthReport }) {
 
 const SIZE_COLUMN_OPTIONS = { format: humanSize, hideOnMobile: true };
 
-const CLIENT_COLUMNS: readonly Column<ClientTotals>[] = [
-  { title: "Client", render: ({ client }) => <ClientName client={client} /> },
-  numberColumn("Reads", (row) => row.reads),
-  numberColumn("Data read", (row) => row.readBytes, SIZE_COLUMN_OPTIONS),
-  numberColumn("Writes", (row) => row.writes),
-  numberColumn("Data written", (row) => row.writtenBytes, SIZE_COLUMN_OPTIONS),
-  numberColumn("Rejected", (row) => row.rejected, { hideOnMobile: true }),
+const RATE_OPTIONS = { format: formatRounded };
+
+type ClientRow = ClientRates<ClientSelector>;
+
+const NAME_COLUMN: Column<ClientRow> = {
+  title: "Client",
+  render: ({ client }) => <ClientName client={client} />,
+};
+
+const RATE_COLUMNS: readonly Column<ClientRow>[] = [
+  NAME_COLUMN,
+  numberColumn("Writes/s", (row) => row.writesPerSecond, RATE_OPTIONS),
+  numberColumn("Written/s", (row) => Math.round(row.writtenBytesPerSecond), SIZE_COLUMN_OPTIONS),
+  numberColumn("Rejected/s", (row) => row.rejectedPerSecond, {
+    ...RATE_OPTIONS,
+    hideOnMobile: true,
+  }),
+  numberColumn("Reads/s", (row) => row.readsPerSecond, RATE_OPTIONS),
+  numberColumn("Read/s", (row) => Math.round(row.readBytesPerSecond), SIZE_COLUMN_OPTIONS),
+  numberColumn("Connections", (row) => row.connections, { hideOnMobile: true }),
+  numberColumn("Watches", (row) => row.watchers),
   {
-    ...numberColumn("Watchers", (row) => row.watchers),
-    render: ({ watchers, unsyncedWatchers }) => (
-      <>
-        {watchers === 0 ? "–" : formatCount(watchers)}
-        {unsyncedWatchers > 0 && <div class="note">{formatCount(unsyncedWatchers)} unsynced</div>}
-      </>
-    ),
+    ...numberColumn("Watch lag", (row) => row.queuedBytes),
+    render: (row) => watchLagText(row) || "–",
   },
 ];
 
+const TOTAL_COLUMNS: readonly Column<ClientRow>[] = [
+  NAME_COLUMN,
+  numberColumn("Writes", (row) => row.writes),
+  numberColumn("Data written", (row) => row.writtenBytes, SIZE_COLUMN_OPTIONS),
+  numberColumn("Rejected", (row) => row.rejected, { hideOnMobile: true }),
+  numberColumn("Reads", (row) => row.reads),
+  numberColumn("Data read", (row) => row.readBytes, SIZE_COLUMN_OPTIONS),
+];
+
+const VIEWS = {
+  now: { columns: RATE_COLUMNS, sortBy: "Writes/s", note: "Connected or active, on all members" },
+  totals: { columns: TOTAL_COLUMNS, sortBy: "Writes", note: "Including clients that have left" },
+};
+type View = keyof typeof VIEWS;
+
 function ClientTable(props: {
-  readonly clients: readonly ClientTotals[];
+  readonly view: View;
+  readonly clients: readonly ClientRow[];
   readonly update: UpdateThrottle;
 }) {
-  const { clients, update } = props;
-  if (clients.length === 0) return <Placeholder>No client requests yet.</Placeholder>;
+  const { view, update } = props;
+  const { columns, sortBy } = VIEWS[view];
+  const clients = view === "now" ? props.clients.filter(isActive) : props.clients;
   // The button sends no duration, so the throttle lasts for the server's default of one hour.
-  const actions: Column<ClientTotals> = {
+  const actions: Column<ClientRow> = {
     title: "Actions",
     class: "number",
     render: ({ client: selector, writes }) =>
@@ -118,10 +172,10 @@ function ClientTable(props: {
   return (
     <Table
       label="Clients"
-      columns={canWrite.value ? [...CLIENT_COLUMNS, actions] : CLIENT_COLUMNS}
+      columns={canWrite.value ? [...columns, actions] : columns}
       rows={clients}
       rowKey={({ client }) => clientId(client)}
-      sortBy="Writes"
+      sortBy={sortBy}
     />
   );
 }

@@ -7,7 +7,7 @@ import type { MemberResult } from "../cluster-stats.ts";
 import { formatCount } from "../format.ts";
 import { parentPrefixes } from "../key-tree.ts";
 import type { ClientSelector } from "../messages.ts";
-import { formatKey } from "../value-text.ts";
+import { formatKey, parseKey } from "../value-text.ts";
 import type { Query } from "./queries.ts";
 
 export function PageHeader(props: {
@@ -141,12 +141,15 @@ export function Table<Row>(props: {
   readonly rowKey: (row: Row) => string;
   /** The title of the column to sort by initially. Without it, the table is not sortable. */
   readonly sortBy?: string;
+  /** Shown instead of a table without rows. */
+  readonly empty?: string;
 }) {
   const { label, columns, rowKey } = props;
   const [sortBy, setSortBy] = useState(props.sortBy);
   const [limit, setLimit] = useState(ROWS_PER_PAGE);
   const sortKeyOf = columns.find(({ title }) => title === sortBy)?.sortValue;
   const rows = sortKeyOf ? props.rows.toSorted((a, b) => sortKeyOf(b) - sortKeyOf(a)) : props.rows;
+  if (rows.length === 0 && props.empty) return <Placeholder>{props.empty}</Placeholder>;
   return (
     // biome-ignore lint/a11y/noNoninteractiveTabindex: keyboard users must be able to scroll it
     <div class="table" tabIndex={0}>
@@ -206,6 +209,29 @@ export function ClientName({ client }: { readonly client: ClientSelector | undef
 /** Returns the URL of a page for a key or prefix, which may contain any bytes. */
 export function pageUrl(page: string, key: string): string {
   return `#/${page}/${encodeURIComponent(key)}`;
+}
+
+/** A field for the prefix that a page shows. The prefix is kept in the URL. */
+export function PrefixForm({ page, prefix }: { readonly page: string; readonly prefix: string }) {
+  const submit = (event: SubmitEvent): void => {
+    event.preventDefault();
+    const text = new FormData(event.currentTarget as HTMLFormElement).get("prefix");
+    location.hash = pageUrl(page, parseKey(String(text)));
+  };
+  return (
+    <form key={prefix} class="search actions" onSubmit={submit}>
+      <input
+        name="prefix"
+        class="search code"
+        placeholder="Key prefix"
+        aria-label="Key prefix"
+        spellcheck={false}
+        autocomplete="off"
+        defaultValue={formatKey(prefix)}
+      />
+      <button type="submit">Show</button>
+    </form>
+  );
 }
 
 /** Links to each parent prefix of a key or prefix. */

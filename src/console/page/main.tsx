@@ -19,15 +19,19 @@ import {
   now,
   user,
 } from "./api.ts";
+import { BackupsPage } from "./backups.tsx";
+import { ChangesPage } from "./changes.tsx";
 import { ClientsPage } from "./clients.tsx";
 import { Badge, ErrorMessage, Placeholder, QueryResult, severityOf } from "./components.tsx";
 import { EventsPage } from "./events.tsx";
 import { KeysPage } from "./keys.tsx";
+import { LeasesPage } from "./leases.tsx";
 import { MetricsPage } from "./metrics.tsx";
 import { HealthOnlyPage, OverviewPage } from "./overview.tsx";
 import { useQuery } from "./queries.ts";
 import { SlowRequestsPage } from "./slow-requests.tsx";
 import { StoragePage } from "./storage.tsx";
+import { UsersPage } from "./users.tsx";
 
 interface Route {
   readonly title: string;
@@ -41,9 +45,13 @@ const ROUTES: readonly Route[] = [
   { title: "Metrics", path: "metrics", Page: MetricsPage },
   { title: "Events", path: "events", Page: EventsPage },
   { title: "Clients", path: "clients", Page: ClientsPage },
+  { title: "Leases", path: "leases", Page: LeasesPage },
   { title: "Slow requests", path: "requests", Page: SlowRequestsPage },
   { title: "Storage", path: "storage", Page: StoragePage },
   { title: "Keys", path: "keys", Page: KeysPage },
+  { title: "Changes", path: "changes", Page: ChangesPage },
+  { title: "Backups", path: "backups", Page: BackupsPage },
+  { title: "Users", path: "users", Page: UsersPage },
 ];
 
 const HEALTH_POLL_MS = 5000;

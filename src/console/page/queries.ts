@@ -10,6 +10,8 @@ const MAX_BACKOFF_MS = 30_000;
 
 export interface Query<T> {
   readonly data: T | undefined;
+  /** The response before `data`, for computing rates. */
+  readonly previous: T | undefined;
   readonly error: ApiError | undefined;
   readonly refresh: () => void;
 }
@@ -50,11 +52,16 @@ export function useMemberQuery<T>(
 }
 
 /** `id` identifies the request. When it changes, the previous data is discarded. */
-function usePolling<T>(
+export function usePolling<T>(
   load: (abort: AbortSignal) => Promise<T>,
   { id, intervalMs, isPaused }: { id: string; intervalMs: number; isPaused: boolean },
 ): Query<T> {
-  const [state, setState] = useState<{ id: string; data?: T | undefined; error?: ApiError }>({
+  const [state, setState] = useState<{
+    id: string;
+    data?: T | undefined;
+    previous?: T | undefined;
+    error?: ApiError;
+  }>({
     id,
   });
   const [refreshCount, setRefreshCount] = useState(0);
@@ -73,7 +80,7 @@ function usePolling<T>(
       try {
         const data = await latestLoad.current(controller.signal);
         if (controller.signal.aborted) return;
-        setState({ id, data });
+        setState((old) => ({ id, data, previous: old.id === id ? old.data : undefined }));
         delayMs = intervalMs;
       } catch (error) {
         if (controller.signal.aborted) return;
@@ -90,6 +97,6 @@ function usePolling<T>(
       window.clearTimeout(timer);
     };
   }, [id, intervalMs, isPaused, refreshCount, loginPrompt.value]);
-  const { data, error } = state.id === id ? state : {};
-  return { data, error, refresh: () => setRefreshCount((count) => count + 1) };
+  const { data, previous, error } = state.id === id ? state : {};
+  return { data, previous, error, refresh: () => setRefreshCount((count) => count + 1) };
 }

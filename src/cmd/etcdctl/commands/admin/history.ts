@@ -33,7 +33,7 @@ import type { CtlSession } from "../../session/ctl-session.ts";
 import { codeOf, endpointClients, queryAny } from "./endpoints.ts";
 import { keyText } from "./maintenance.ts";
 import { showPrefixHistory } from "./prefix-history.ts";
-import { timeWindowText } from "./time-text.ts";
+import { approximateTimeText } from "./time-text.ts";
 
 const DEFAULT_LIMIT = 100n;
 /** The table shows this many bytes of a value. */
@@ -224,7 +224,7 @@ function versionCells({ version, lease, value }: KeyValue): string[] {
 }
 
 function timeText(samples: RevisionAtResponse | undefined): string {
-  return timeWindowText(
+  return approximateTimeText(
     samples && { afterUnixMs: samples.sampleUnixMs, beforeUnixMs: samples.nextSampleUnixMs },
   );
 }

@@ -16,7 +16,7 @@ import { leaseIdText, messageView, tableView } from "../../../common/printers.ts
 import type { CtlSession } from "../../session/ctl-session.ts";
 import { queryWithFailover } from "./endpoints.ts";
 import { keyText } from "./maintenance.ts";
-import { secondText, timeWindowText } from "./time-text.ts";
+import { approximateTimeText, secondText } from "./time-text.ts";
 
 const UNKNOWN = "unknown";
 
@@ -68,7 +68,7 @@ function sectionsOf(response: LeasesResponse) {
       rows: response.contenders.map(({ name, position, since, sinceRequested, lease }) => [
         keyText(name),
         position === 0 ? "holder" : `waiter ${position}`,
-        `${sinceRequested ? "requested " : ""}${timeWindowText(since)}`,
+        `${sinceRequested ? "requested " : ""}${approximateTimeText(since)}`,
         leaseIdText(lease!.id),
         ...renewalCells(lease!, ago),
       ]),

@@ -11,7 +11,7 @@ import { messageView, tableView } from "../../../common/printers.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
 import { queryWithFailover } from "./endpoints.ts";
 import { keyText } from "./maintenance.ts";
-import { timeWindowText } from "./time-text.ts";
+import { approximateTimeText } from "./time-text.ts";
 
 const HEADERS = ["revision", "time", "puts", "deletes", "first key"];
 
@@ -33,7 +33,7 @@ export async function showPrefixHistory(
   const { changes, more, compactRevision } = response;
   const rows = changes.map(({ revision, time, puts, deletes, firstKey }) => [
     String(revision),
-    timeWindowText(time),
+    approximateTimeText(time),
     String(puts),
     String(deletes),
     keyText(firstKey),

@@ -1,0 +1,109 @@
+// The backups page: the full backups and the restorable times at each member's destination.
+
+import { formatTimestamp } from "../format.ts";
+import { type HealthReport, type Int64, toNumber } from "../messages.ts";
+import {
+  Card,
+  type Column,
+  ErrorMessage,
+  MissingMembers,
+  PageHeader,
+  Placeholder,
+  QueryResult,
+  Table,
+} from "./components.tsx";
+import { useMemberQuery } from "./queries.ts";
+
+interface Backup {
+  readonly name: string;
+  readonly unix_ms: Int64;
+  readonly revision?: Int64;
+}
+
+interface Period {
+  readonly timeline: string;
+  readonly from_unix_ms: Int64;
+  readonly to_unix_ms: Int64;
+}
+
+interface BackupList {
+  readonly location?: string;
+  readonly backups?: readonly Backup[];
+  readonly periods?: readonly Period[];
+}
+
+/** S3 charges for every listing. */
+const POLL_MS = 60_000;
+
+const time = (unixMs: Int64): string => formatTimestamp(toNumber(unixMs), Date.now());
+
+const PERIOD_COLUMNS: readonly Column<Period>[] = [
+  { title: "Restorable from", class: "share", render: (row) => time(row.from_unix_ms) },
+  { title: "To", class: "share", render: (row) => time(row.to_unix_ms) },
+  { title: "Timeline", class: "code wrap", render: ({ timeline }) => timeline },
+];
+
+const BACKUP_COLUMNS: readonly Column<Backup>[] = [
+  { title: "Full backup", class: "share", render: (row) => time(row.unix_ms) },
+  { title: "Revision", class: "share", render: ({ revision }) => toNumber(revision) },
+  { title: "File", class: "code wrap", render: ({ name }) => name },
+];
+
+export function BackupsPage({ health }: { readonly health: HealthReport }) {
+  const query = useMemberQuery<BackupList>(health, {
+    method: "admin/backup/list",
+    intervalMs: POLL_MS,
+  });
+  return (
+    <>
+      <PageHeader title="Backups">
+        <span class="note">
+          Listed by file name. To test a restore, run <code>etcdutl backup verify</code>.
+        </span>
+      </PageHeader>
+      <QueryResult query={query}>
+        {(results) => (
+          <>
+            <ErrorMessage
+              message={query.error && `This list is outdated. ${query.error.message}`}
+            />
+            <MissingMembers results={results} />
+            {results.map(
+              ({ member, data }) =>
+                data && <Destination key={member} member={member} list={data} />,
+            )}
+          </>
+        )}
+      </QueryResult>
+    </>
+  );
+}
+
+function Destination({ member, list }: { readonly member: string; readonly list: BackupList }) {
+  const { location, backups = [], periods = [] } = list;
+  if (location === undefined) {
+    return (
+      <Card title={member}>
+        <Placeholder>This member takes no backups, because it has no --backup-dir.</Placeholder>
+      </Card>
+    );
+  }
+  return (
+    <Card title={member} aside={<div class="code path">{location}</div>}>
+      <Table
+        label={`Restorable times of ${member}`}
+        columns={PERIOD_COLUMNS}
+        rows={periods}
+        rowKey={(row) => `${row.timeline} ${row.from_unix_ms}`}
+        empty="No time between full backups can be restored. That needs --backup-continuous."
+      />
+      <Table
+        label={`Full backups of ${member}`}
+        columns={BACKUP_COLUMNS}
+        rows={backups}
+        rowKey={({ name }) => name}
+        empty="No full backups."
+      />
+    </Card>
+  );
+}

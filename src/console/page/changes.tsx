@@ -1,0 +1,142 @@
+// The changes page: the revisions that changed a prefix, and the command that reverts each.
+
+import { useState } from "preact/hooks";
+import { historyEndText, revertCommandText } from "../../client/history.ts";
+import { formatTimeWindow } from "../format.ts";
+import { prefixEnd } from "../key-tree.ts";
+import { decodeBytes, decodeKey, type Int64, type TimeWindow, toNumber } from "../messages.ts";
+import {
+  Card,
+  Choice,
+  type Column,
+  CopyButton,
+  KeyLink,
+  numberColumn,
+  PageHeader,
+  PrefixForm,
+  QueryResult,
+  Table,
+} from "./components.tsx";
+import { useQuery } from "./queries.ts";
+
+interface Change {
+  readonly revision: string;
+  readonly puts?: Int64;
+  readonly deletes?: Int64;
+  readonly first_key?: string;
+  readonly time: TimeWindow;
+}
+
+interface ChangesResponse {
+  readonly changes?: readonly Change[];
+  readonly more?: boolean;
+  readonly compact_revision?: Int64;
+}
+
+/** Each poll visits every key under the prefix. */
+const POLL_MS = 60_000;
+const ROWS_PER_PAGE = 25;
+
+export function ChangesPage({ subpath }: { readonly subpath: string }) {
+  const prefix = decodeURIComponent(subpath);
+  const [filter, setFilter] = useState<"all" | "deletes">("all");
+  return (
+    <>
+      <PageHeader title="Changes">
+        <PrefixForm page="changes" prefix={prefix} />
+        <Choice
+          label="Kind"
+          options={[
+            ["all", "All"],
+            ["deletes", "Deletions"],
+          ]}
+          value={filter}
+          onChange={setFilter}
+        />
+      </PageHeader>
+      <ChangeList key={`${filter} ${prefix}`} prefix={prefix} deletesOnly={filter === "deletes"} />
+    </>
+  );
+}
+
+function ChangeList({
+  prefix,
+  deletesOnly,
+}: {
+  readonly prefix: string;
+  readonly deletesOnly: boolean;
+}) {
+  const [upTo, setUpTo] = useState(0);
+  const range = { key: btoa(prefix || "\0"), range_end: btoa(prefixEnd(prefix)) };
+  const request = { ...range, revision: upTo, limit: ROWS_PER_PAGE, deletes_only: deletesOnly };
+  const query = useQuery<ChangesResponse>("admin/changes", request, POLL_MS);
+  const showLatest = (): void => (upTo === 0 ? query.refresh() : setUpTo(0));
+  return (
+    <Card
+      title="Revisions, newest first"
+      aside={
+        <button type="button" class="link" onClick={showLatest}>
+          Show latest
+        </button>
+      }
+    >
+      <QueryResult query={query}>
+        {({ changes = [], more, compact_revision: compacted }) => (
+          <>
+            <Table
+              label="Changes"
+              columns={columnsFor(prefix)}
+              rows={changes}
+              rowKey={({ revision }) => revision}
+              empty="The history has no such changes under this prefix."
+            />
+            {more && (
+              <button
+                type="button"
+                class="link"
+                onClick={() => setUpTo(toNumber(changes.at(-1)!.revision) - 1)}
+              >
+                Show earlier
+              </button>
+            )}
+            {!more && compacted !== undefined && (
+              <p class="note">{historyEndText(toNumber(compacted))}</p>
+            )}
+          </>
+        )}
+      </QueryResult>
+    </Card>
+  );
+}
+
+function columnsFor(prefix: string): Column<Change>[] {
+  const prefixText = new TextDecoder().decode(decodeBytes(btoa(prefix)));
+  const revert: Column<Change> = {
+    title: "Revert command",
+    class: "wrap optional",
+    render: (row) => {
+      const command = revertCommandText(prefixText, {
+        revision: toNumber(row.revision),
+        deletes: toNumber(row.deletes),
+      });
+      return (
+        <>
+          <code>{command}</code> <CopyButton text={command} />
+        </>
+      );
+    },
+  };
+  return [
+    { title: "Revision", render: ({ revision }) => revision },
+    { title: "Time", render: ({ time }) => formatTimeWindow(time, Date.now()) },
+    numberColumn("Puts", ({ puts }) => toNumber(puts)),
+    numberColumn("Deletes", ({ deletes }) => toNumber(deletes)),
+    {
+      title: "First key",
+      class: "wrap optional",
+      render: (row) => <KeyLink name={decodeKey(row.first_key)} />,
+    },
+    // Without a prefix, the command would revert every application's keys.
+    ...(prefix === "" ? [] : [revert]),
+  ];
+}
