@@ -501,7 +501,7 @@ tests:
         exp_alerts:
           - exp_labels: { job: etcd, instance: n2, severity: info }
             exp_annotations:
-              summary: n2 has repaired its corrupted database. Check its disk and memory.
+              summary: n2 has repaired a corrupted file. Check its disk and memory.
               runbook_url: docs/runbooks/corrupted-member.md
       - alertname: EtcdMemberRestarting
         eval_time: 10m

@@ -200,7 +200,7 @@ groups:
           time() - (quorate_last_repair_timestamp_seconds > 0) < 86400 # threshold: repairNoticeSeconds
         labels: { severity: info }
         annotations:
-          summary: "{{ $labels.instance }} has repaired its corrupted database. Check its disk and memory."
+          summary: "{{ $labels.instance }} has repaired a corrupted file. Check its disk and memory."
           runbook_url: docs/runbooks/corrupted-member.md
       - alert: EtcdNoSpace
         expr: max by (job) (etcd_debugging_server_alarms{alarm_type="NOSPACE"}) > 0

@@ -98,6 +98,10 @@ const JOBS: readonly Job[] = [
     name: "simulator-auto-join",
     command: `AUTO_JOIN_SEEDS=1000 ${FULL} npm test -- test/simulation/auto-join`,
   },
+  {
+    name: "simulator-damage",
+    command: `DAMAGE_SEEDS=1000 ${FULL} npm test -- test/simulation/damage`,
+  },
   { name: "auto-join", command: `${E2E} auto-join` },
   { name: "mixed-soak", command: `${E2E} mixed-soak 5` },
   { name: "outages", command: `${E2E} outages 10` },

@@ -6,6 +6,7 @@
 //     ─► on a signal: close ports, drain calls, stop Raft, commit the database
 
 import { readdir } from "node:fs";
+import { UnusableDataError } from "../base/unusable-data-error.ts";
 import { gateEnabled } from "../config/feature-gates.ts";
 import { urlTexts } from "../config/urls.ts";
 import type { Clock, Disk } from "../io/io.ts";
@@ -160,6 +161,12 @@ export class RunningMember {
       log,
       options: { ...memberOptions(loaded, prepared), memoryBytes: processMemory.read().limitBytes },
       backupStore: this.#backupStore,
+      openBackups:
+        backup &&
+        (async () => {
+          const { openDestination } = await import("./backup/destination.ts");
+          return openDestination({ location: backup.directory });
+        }),
       listDirectory: (path, done) =>
         readdir(path, (error, names) => done(error?.code === "ENOENT" ? [] : (error ?? names))),
       hasher: (hasher ??= new BcryptHasher()),
@@ -289,7 +296,9 @@ export class RunningMember {
     try {
       this.#loaded.log.fatal("stopping after an unrecoverable error", {
         error: fatalErrorText(error),
-        ...(isFileError(error) || error.stack === undefined ? {} : { stacktrace: error.stack }),
+        ...(isFileError(error) || error instanceof UnusableDataError || error.stack === undefined
+          ? {}
+          : { stacktrace: error.stack }),
       });
     } catch (failure) {
       this.#settleStartup(failure);

@@ -166,10 +166,15 @@ class OpenFile {
     return this.#released;
   }
 
-  async #closeWhenIdle(): Promise<void> {
+  #closeWhenIdle(): Promise<void> {
     disable(this.file);
-    if (this.#inFlight > 0) await new Promise<void>((resolve) => (this.#onIdle = resolve));
-    this.#close();
+    return new Promise((resolve) => {
+      this.#onIdle = () => {
+        this.#close();
+        resolve();
+      };
+      if (this.#inFlight === 0) this.#onIdle();
+    });
   }
 
   #completion(counts: OperationCounts, done: Done): Done {

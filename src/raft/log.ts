@@ -30,9 +30,7 @@ const MIN_RING_SLOTS = 64;
 
 /** The failure message for a member that has lost acknowledged entries, usually its whole disk. */
 const LOST_ENTRIES_MESSAGE =
-  "this member has lost log entries that it acknowledged to the leader; replace it with " +
-  '"etcdctl member remove" and "etcdctl member add", then start it with an empty data directory ' +
-  "(commit index, last index)";
+  "this member has lost log entries that it acknowledged to the leader (commit index, last index)";
 
 export class RaftLog {
   #ring: (Entry | undefined)[];

@@ -26,7 +26,7 @@ import { Condition, type Task, waitFor } from "../io/task.ts";
 import type { BackendMetrics, BackendOptions } from "./backend-options.ts";
 import { BackendSnapshot } from "./backend-snapshot.ts";
 import { BackgroundCopier } from "./background-copier.ts";
-import { hasInvalidMeta, type Meta } from "./bolt/meta.ts";
+import type { Meta } from "./bolt/meta.ts";
 import type { ScanMemory } from "./bolt/scan.ts";
 import { type BulkJob, type BulkOptions, runBulkJob } from "./bulk.ts";
 import { expectChecksum } from "./checksum.ts";
@@ -482,12 +482,6 @@ export class Backend {
     const { checksums } = this.#queue;
     checksums.setSumIfUnknown(checksums.records, computed);
     expectChecksum("records", checksums.records, computed);
-  }
-
-  /** True if a meta page is corrupted, in which case the last commit may have been rolled back. */
-  get hasInvalidMeta(): boolean {
-    const { file, db } = this.#queue.store;
-    return hasInvalidMeta(file, db.pageSize);
   }
 
   /** Accepts the current content as correct: the next verification establishes a new checksum. */

@@ -16,7 +16,7 @@ import type { Logger } from "../base/log.ts";
 import type { Disk, Done } from "../io/io.ts";
 import { LocalRecords } from "./local-records.ts";
 import {
-  checkSnapshots,
+  findBrokenSnapshots,
   type LogSnapshot,
   purgeSnapshots,
   removeReceivedDbsBefore,
@@ -106,7 +106,10 @@ export class DataDir {
 
   /** Durably renames the database to db.corrupted, replacing any earlier file of that name. */
   quarantineDatabase(): void {
-    this.#disk.rename(this.databasePath, this.corruptedPath);
+    const disk = this.#disk;
+    if (disk.exists(this.databasePath)) disk.rename(this.databasePath, this.corruptedPath);
+    // An empty file stands in for a missing database, because the name marks the quarantine.
+    if (!disk.exists(this.corruptedPath)) disk.open(this.corruptedPath, { mode: "create" }).close();
     this.#disk.syncDirectory(this.snapDirectory);
   }
 
@@ -114,12 +117,17 @@ export class DataDir {
     writeSnapshot(this.#disk, this.snapDirectory, snapshot, membership, done);
   }
 
-  /**
-   * @param recorded the snapshots recorded in the WAL
-   * @throws SnapError if the file of a recorded snapshot is corrupted
-   */
-  checkSnapshots(recorded: readonly { readonly index: number; readonly term: number }[]): void {
-    checkSnapshots(this.#disk, this.#log, this.snapDirectory, recorded);
+  /** Logs the corrupted `.snap` files. Returns how many it has renamed to `.broken`. */
+  checkSnapshots({ renames }: { readonly renames: boolean }): number {
+    const errors = findBrokenSnapshots(this.#disk, this.snapDirectory);
+    for (const error of errors) {
+      const { path } = error;
+      this.#log.warn("failed to read a snap file", { path, error });
+      if (!renames) continue;
+      this.#disk.rename(path, `${path}.broken`);
+      this.#log.warn("renamed to a broken snap file", { path: `${path}.broken` });
+    }
+    return renames ? errors.length : 0;
   }
 
   /** Deletes old snapshot files. Stops at the first failure. */
@@ -143,9 +151,16 @@ export class DataDir {
   useReceivedDatabase(index: number): boolean {
     const path = this.receivedDatabasePath(index);
     if (!this.#disk.exists(path)) return false;
+    this.useDatabase(path);
+    return true;
+  }
+
+  /** Durably makes a file in the snap directory the database, which ends a quarantine. */
+  useDatabase(path: string): void {
+    // The records are kept until now, because a rebuild uses them to find the last backup.
+    if (this.isQuarantined) this.records.reset("database");
     this.#disk.rename(path, this.databasePath);
     this.#disk.syncDirectory(this.snapDirectory);
-    return true;
   }
 
   removeReceivedDbsBefore(index: number): void {

@@ -31,6 +31,7 @@ import {
 import { temporaryDirectory } from "../support/temporary-directory.ts";
 import { atIntervals, until } from "../support/until.ts";
 
+const NO_REPAIR = ["--auto-repair=false"];
 const PAGE_BYTES = 4096;
 const root = temporaryDirectory("bad");
 const original = join(root, "original");
@@ -76,31 +77,39 @@ function lastFile(directory: string, suffix: string): string {
   return join(directory, names.sort().at(-1)!);
 }
 
-test("a flipped bit in the WAL is reported", async () => {
+/** Asserts that Quorate serves all keys, and that etcd does so on the repaired files. */
+async function assertRepaired(dataDir: string): Promise<void> {
+  for (const program of [OUR_ETCD, stockBinaries("3.7")["etcd"]!]) {
+    const member = await MemberProcess.start(program, dataDir, ports);
+    const { count } = await member.client.kv.range({ key: bytes("k"), rangeEnd: bytes("l") });
+    await member.stop();
+    assert.equal(count, 40);
+  }
+}
+
+test("a flipped bit in the WAL is reported or repaired", async () => {
   const dataDir = modifiedCopy((copy) => flipBit(lastFile(join(copy, "member/wal"), ".wal"), 900));
-  const message = await assertStartupFails(dataDir, ports);
+  const message = await assertStartupFails(dataDir, ports, NO_REPAIR);
   assert.match(message, /member\/wal\/0000000000000000-0000000000000000\.wal at byte \d+/);
-  assert.match(message, /backup/);
+  assert.match(message, /start the member with --auto-repair/);
+  await assertRepaired(dataDir);
 });
 
-test("a flipped bit in a .snap file is reported", async () => {
+test("a flipped bit in a .snap file is tolerated", async () => {
   const dataDir = modifiedCopy((copy) =>
     flipBit(join(copy, "member/snap", lastRecordedSnapFile()!), 60),
   );
-  const message = await assertStartupFails(dataDir, ports);
-  assert.match(message, /member\/snap\/\w+-\w+\.snap\b.* (at byte|offset) \d+/);
-  assert.match(message, /move the file away/);
+  await assertRepaired(dataDir);
 });
 
-test("a database with two corrupted meta pages is rejected", async () => {
+test("a database with two corrupted meta pages is rejected or rebuilt", async () => {
   const dataDir = modifiedCopy((copy) => {
     flipBit(join(copy, "member/snap/db"), 40);
     flipBit(join(copy, "member/snap/db"), PAGE_BYTES + 40);
   });
-  const message = await assertStartupFails(dataDir, ports);
-  assert.match(message, /member\/snap\/db/);
-  assert.match(message, /(offset|byte) \d+/);
-  assert.match(message, /etcdutl snapshot restore/);
+  const message = await assertStartupFails(dataDir, ports, NO_REPAIR);
+  assert.match(message, /member\/snap\/db .*both meta pages.*rebuilds the database/);
+  await assertRepaired(dataDir);
 });
 
 test("if one meta page is corrupted, the other is used", async () => {
@@ -198,7 +207,7 @@ test("a WAL and a database from different clusters are rejected", async () => {
   const message = await assertStartupFails(first, ports);
   assert.match(message, /they belong to different clusters/);
   assert.match(message, /member\/wal .*member\/snap\/db: they belong to different clusters/);
-  assert.match(message, /etcdutl snapshot restore/);
+  assert.match(message, /etcdutl recover/);
 });
 
 test("an initialized member ignores the --initial-cluster flags, as in etcd", async () => {
@@ -260,7 +269,7 @@ test("a WAL without its database is rejected, and vice versa", async () => {
   const noDatabase = modifiedCopy((copy) => {
     renameSync(join(copy, "member/snap/db"), join(root, "db-elsewhere"));
   });
-  assert.match(await assertStartupFails(noDatabase, ports), /member\/snap\/db/);
+  assert.match(await assertStartupFails(noDatabase, ports, NO_REPAIR), /member\/snap\/db/);
   const noWal = modifiedCopy((copy) => {
     renameSync(join(copy, "member/wal"), join(root, `wal-elsewhere`));
   });

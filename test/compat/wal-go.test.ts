@@ -8,7 +8,7 @@ import { silentLogger } from "../../src/base/log.ts";
 import { NodeClock } from "../../src/io/node-clock.ts";
 import { NodeDisk } from "../../src/io/node-disk.ts";
 import {
-  checkSnapshots,
+  findBrokenSnapshots,
   listSnapshots,
   readSnapshot,
   writeSnapshot,
@@ -91,7 +91,7 @@ for (const version of ["3.7", "3.6"] as const) {
       const newest = snapshots.at(-1)!;
       assert.deepEqual(newest.confState!.voters, [nodeID]);
       const snapDirectory = `${etcd.dataDir}/member/snap`;
-      checkSnapshots(disk, silentLogger, snapDirectory, snapshots);
+      assert.deepEqual(findBrokenSnapshots(disk, snapDirectory), []);
       const [name] = listSnapshots(disk, snapDirectory);
       assert.equal(readSnapshot(disk, `${snapDirectory}/${name}`).index, newest.index);
 

@@ -104,9 +104,10 @@ function stoppedWithOlderFiles(): {
   return { cluster, disk, older };
 }
 
-test("startup fails if the database is older than the WAL, or missing", () => {
+test("without auto-repair, startup fails if the database is older than the WAL, or missing", () => {
   const { cluster, disk, older } = stoppedWithOlderFiles();
   replaceFile(disk, DATABASE, older.get(DATABASE)!);
+  cluster.configure(1, { autoRepair: false });
   // Tools look for etcd's exact message.
   const etcdText = "failed to find database snapshot file \\(snap: snapshot file doesn't exist\\)";
   assert.throws(

@@ -147,7 +147,7 @@ test("doctor reports a WAL and a database that do not match", async () => {
   file.writeBlocking(copy, 0);
   const { code, out } = await doctor(newDisk, "/data");
   assert.equal(code, 1);
-  assert.match(out, /the WAL is older than the database/);
+  assert.match(out, /the log is older than the database/);
 });
 
 test("doctor accepts a member that was restored with --bump-revision", async () => {
@@ -175,7 +175,7 @@ test("doctor accepts a member with a separate WAL directory", async () => {
   const cluster = TestCluster.started({ size: 1, options: { walDir: "/wal" } });
   cluster.stop(1);
   const { disk } = cluster.world.machine(1n);
-  assert.match((await doctor(disk, "/data")).out, /if the member has a --wal-dir, pass it/);
+  assert.match((await doctor(disk, "/data")).out, /check --wal-dir/);
   const { code, out } = await doctor(disk, "/data", "--wal-dir=/wal");
   assert.equal(code, 0, out);
 });
@@ -228,7 +228,7 @@ function startupError(disk: SimDisk): string | undefined {
   }
 }
 
-test("doctor finds every flipped bit that prevents startup, and both errors suggest a fix", async () => {
+test("doctor finds every flipped bit that prevents startup, and gives the next step", async () => {
   const cluster = TestCluster.started({
     size: 3,
     options: { snapshotCount: 100, snapshotCatchupEntries: 20 },
@@ -266,10 +266,11 @@ test("doctor finds every flipped bit that prevents startup, and both errors sugg
     failureCount++;
     const what = `bit ${bit} of ${path}: ${startupFailure}`;
     assert.equal(code, 1, what);
-    assert.doesNotMatch(startupFailure, /add NAME/, what);
-    if (path.endsWith(".snap")) continue;
-    assert.ok(startupFailure.includes(`etcdctl member remove ${id.toString(16)}`), what);
-    assert.match(out, /etcdctl member remove/, what);
+    assert.match(
+      out,
+      new RegExp(`→ (start the member|run "etcdctl member replace ${id.toString(16)}")`),
+      what,
+    );
   }
   assert.ok(failureCount > 5, `${failureCount}`);
 });

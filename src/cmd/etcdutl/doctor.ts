@@ -1,10 +1,9 @@
 // `etcdutl doctor`: an offline, read-only integrity check of a data directory or snapshot, like
 // fsck.
 //
-// It checks the WAL, the .snap files and the database individually and against each other, and
-// verifies the local records. It then runs the real startup code on an in-memory overlay of the
-// directory, so that it also catches any problem that would prevent the member from starting but
-// has no dedicated check.
+// It reports the inspection and the plan that startup would make (server/damage/), measures the
+// database, and verifies the local records. It then runs the real startup code on an in-memory
+// overlay of the directory, to catch any problem that has no dedicated check.
 
 import { assert } from "../../base/assert.ts";
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
@@ -12,16 +11,19 @@ import { FileError } from "../../base/file-error.ts";
 import { humanSize } from "../../base/human-size.ts";
 import { Job } from "../../base/job.ts";
 import { latin1 } from "../../base/latin1.ts";
+import { maxOf } from "../../base/lists.ts";
 import { silentLogger } from "../../base/log.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { CommandBody } from "../../cli/command.ts";
 import type { Clock, Disk } from "../../io/io.ts";
 import { MemoryDisk } from "../../io/memory-disk.ts";
 import { NodeRandom, randomHashKey } from "../../io/node-random.ts";
-import { recoveryAdvice } from "../../server/bootstrap/advice.ts";
 import { boot } from "../../server/bootstrap/boot.ts";
 import { DRY_RUN_OPTIONS } from "../../server/bootstrap/dry-run.ts";
 import { V2DataError } from "../../server/bootstrap/v2-data.ts";
+import { type Inspection, inspect, lastAppliedIndex } from "../../server/damage/inspection.ts";
+import { lastResort, nextStep, planFor } from "../../server/damage/plan.ts";
+import { findBases } from "../../server/damage/rebuild.ts";
 import { membersFromWal } from "../../server/snapshots/logged-members.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
 import { idText, Members } from "../../state/members.ts";
@@ -41,16 +43,11 @@ import {
   readUint64,
   wasLastAppliedByQuorate,
 } from "../../storage/schema.ts";
-import {
-  listSnapshots,
-  readSnapshot,
-  SnapError,
-  snapshotDbFileName,
-} from "../../storage/snapshot/snapshots.ts";
+import { findBrokenSnapshots } from "../../storage/snapshot/snapshots.ts";
 import type { Store } from "../../storage/store.ts";
-import { readLog, validSnapshots, type WalSnapshot } from "../../storage/wal/read-log.ts";
+import { MAX_SMALL_ENTRY_BYTES } from "../../storage/wal/read-log.ts";
 import type { WalEntry } from "../../storage/wal/record.ts";
-import { WalError } from "../../storage/wal/segment.ts";
+import { reachFrom, readEntries, termAt } from "../../storage/wal/scan.ts";
 import { AlarmType, decodeAlarmMember } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
 import { Exit } from "../common/exit.ts";
@@ -59,14 +56,24 @@ import type { UtlSession } from "./utl-session.ts";
 
 const MAX_PREFIX_ROWS = 10;
 
-/**
- * Options for the dry-run startup. The member's real flags are unknown, but none of these options
- * affects whether a member can start.
- */
 interface CheckResult {
   readonly path: string;
   readonly report: Report;
   readonly database: DatabaseStats | undefined;
+  readonly log?: LogPosition;
+}
+
+/** What an operator compares to choose among damaged members. */
+interface LogPosition {
+  /** Of the last entry that the WAL or the database has. Raft compares these two, in this order. */
+  readonly lastTerm: number;
+  readonly lastIndex: number;
+  /** The last entry whose state can be rebuilt from this directory alone, without any gap. */
+  readonly intactIndex: number;
+}
+
+function logText({ lastTerm, lastIndex, intactIndex }: LogPosition): string {
+  return `log: last term ${lastTerm}, last index ${lastIndex}; the data is intact up to index ${intactIndex}\n`;
 }
 
 function prefixLine({ prefix, keys, liveBytes, historyBytes, records }: PrefixSize): string {
@@ -91,7 +98,8 @@ function databaseText(stats: DatabaseStats): string {
   );
 }
 
-function view({ path, report, database }: CheckResult): View {
+function view(result: CheckResult): View {
+  const { path, report, database, log } = result;
   const directories = database?.directories.slice(0, MAX_PREFIX_ROWS) ?? [];
   const errors = report.findings.filter(({ severity }) => severity === "error").length;
   const status =
@@ -100,19 +108,20 @@ function view({ path, report, database }: CheckResult): View {
     simple: () => [
       ...(database === undefined ? [] : [databaseText(database)]),
       ...directories.map(prefixLine),
+      ...(log === undefined ? [] : [logText(log)]),
       ...report.passed.map((text) => `OK    ${text}\n`),
       ...report.findings.map(findingLine),
       `${path}: ${status}\n`,
     ],
-    json: () => [`${jsonText(path, report, database)}\n`],
+    json: () => [`${jsonText(result)}\n`],
   };
 }
 
-function jsonText(path: string, report: Report, database: DatabaseStats | undefined): string {
+function jsonText({ path, report, database, log }: CheckResult): string {
   const { findings, passed, hasErrors } = report;
   const directories = database?.directories.slice(0, MAX_PREFIX_ROWS);
   const stats = database === undefined ? null : { ...database, directories };
-  return JSON.stringify({ path, healthy: !hasErrors, findings, passed, database: stats });
+  return JSON.stringify({ path, healthy: !hasErrors, findings, passed, database: stats, log });
 }
 
 async function checkDatabaseFile(
@@ -120,10 +129,6 @@ async function checkDatabaseFile(
   path: string,
   report: Report,
 ): Promise<DatabaseStats | undefined> {
-  if (!session.deps.disk.exists(path)) {
-    report.corrupted(path, "the database file is missing", "restore the missing file");
-    return undefined;
-  }
   try {
     const store = await session.openReadOnly(path);
     try {
@@ -203,31 +208,40 @@ async function runChecks(
     return { path, report, database: await checkDatabaseFile(session, path, report) };
   }
   const options = { dataDir: path, walDir };
-  const report = new Report(recoveryAdvice(disk, options));
-  const { database: databasePath, member, snap } = memberPaths(options);
-  if (!disk.exists(member)) {
-    report.error(path, "not a data directory: member/ is missing", "pass the member's --data-dir");
+  const paths = memberPaths(options);
+  if (!disk.exists(paths.member)) {
+    const report = new Report("pass the member's --data-dir");
+    report.corrupted(path, "not a data directory: member/ is missing");
     return { path, report, database: undefined };
   }
-  const wal = checkWal(disk, options, report);
-  const database = await checkDatabaseFile(session, databasePath, report);
-  if (wal !== undefined && database !== undefined) {
-    const receivedSnapshotPath = `${snap}/${snapshotDbFileName(wal.firstIndex - 1)}`;
-    if (database.appliedIndex < wal.firstIndex - 1 && disk.exists(receivedSnapshotPath)) {
-      const text = "the member stopped while it was installing this snapshot from the leader";
-      report.note(
-        receivedSnapshotPath,
-        text,
-        "no action needed; the installation completes at the next startup",
-      );
-    } else checkAppliedIndex(wal, { ...database, path: databasePath }, report);
+  await session.awaitUnlocked(paths.database);
+  const inspection = Job.runSync(inspect(disk, options));
+  const plan = Job.runSync(planFor(disk, inspection));
+  const step = plan.action === "start" ? { action: lastResort(inspection) } : plan;
+  const report = new Report(nextStep(step, inspection));
+  if (plan.action !== "start") report.corrupted(plan.path, plan.problem);
+  else if (disk.exists(paths.database) || inspection.received) reportIntactLog(inspection, report);
+  else
+    report.error(
+      paths.database,
+      "the database file is missing",
+      "start the member, which replays its whole WAL",
+    );
+  reportOtherDamage(disk, inspection, report);
+  const { commits, corruption, path: databasePath } = inspection.database;
+  const isReadable = commits.length > 0 && corruption === undefined;
+  const database = isReadable ? await checkDatabaseFile(session, databasePath, report) : undefined;
+  if (database !== undefined && plan.action === "start") {
     const store = await session.openReadOnly(databasePath);
-    checkMembers(disk, path, wal, store, report);
-    store.closeWhenUnused();
+    try {
+      checkMembers(disk, inspection, store, report);
+    } finally {
+      store.closeWhenUnused();
+    }
   }
   checkLocalRecords(disk, options, report);
-  if (wal !== undefined && !report.hasErrors) dryRunStartup(session, options, report);
-  return { path, report, database };
+  if (!report.hasErrors) dryRunStartup(session, options, report);
+  return { path, report, database, log: logPositionOf(disk, inspection) };
 }
 
 export const doctorCommand: CommandBody<UtlSession> = {
@@ -491,103 +505,71 @@ class RecordScan {
   }
 }
 
-// WAL and .snap file checks. These files are read without taking a lock.
+// The findings of the inspection.
 
-const MISMATCH_ADVICE = "restore the matching WAL or database file";
-
-interface WalSummary {
-  readonly firstIndex: number;
-  readonly lastIndex: number;
-  readonly entries: readonly WalEntry[];
-}
-
-function checkWal(disk: Disk, options: DataDirOptions, report: Report): WalSummary | undefined {
-  const { wal } = memberPaths(options);
-  if (!disk.exists(wal)) {
-    report.corrupted(
-      wal,
-      "the WAL is missing",
-      "if the member has a --wal-dir, pass it to doctor too; otherwise restore the missing files",
+function reportIntactLog({ options, wal, database, received }: Inspection, report: Report): void {
+  const { term = 0, commit = 0 } = wal.hardState ?? {};
+  const snapshotIndex = wal.snapshots.at(-1)?.index ?? 0;
+  const appliedIndex = lastAppliedIndex(database.commits);
+  report.ok(
+    `WAL: entries ${snapshotIndex + 1} to ${wal.lastIndex}, term ${term}, commit ${commit}`,
+  );
+  if (received !== undefined && appliedIndex < snapshotIndex) {
+    const text = "the member stopped while it was installing this snapshot from the leader";
+    report.note(
+      received.path,
+      text,
+      "no action needed; the installation completes at the next startup",
     );
-    return undefined;
-  }
-  try {
-    const walSnapshots = validSnapshots(disk, wal);
-    checkSnapFiles(disk, options.dataDir, walSnapshots, report);
-    const from = walSnapshots.at(-1);
-    if (from === undefined) {
-      report.corrupted(wal, "the WAL has no valid snapshot record, not even the initial one");
-      return undefined;
-    }
-    // Treat every entry as applied, so that only the newest entries and the small ones are kept.
-    // The small ones include the conf changes that `checkMembers` needs.
-    const readOptions = { appliedIndex: Infinity, includeSmallApplied: true };
-    const { contents, tail } = readLog(disk, wal, from, readOptions);
-    const { lastIndex } = contents;
-    const commit = contents.hardState?.commit ?? 0;
-    const term = contents.hardState?.term ?? 0;
-    if (tail.torn) {
-      const text = `torn write at offset ${tail.offset}`;
-      report.note(
-        wal,
-        text,
-        "no action needed; the write was never acknowledged and is truncated at startup",
-      );
-    }
-    if (commit > lastIndex) {
-      const text = `entries up to ${commit} are committed, but the WAL ends at ${lastIndex}`;
-      report.corrupted(wal, text);
-    }
-    report.ok(`WAL: entries ${from.index + 1} to ${lastIndex}, term ${term}, commit ${commit}`);
-    const entries = [...contents.smallAppliedEntries, ...contents.entries];
-    return { firstIndex: from.index + 1, lastIndex, entries };
-  } catch (error) {
-    if (!(error instanceof WalError)) throw error;
-    report.corrupted(error.path, error.problem);
-    return undefined;
-  }
-}
-
-/** Checks that the database's applied index lies within the WAL. */
-function checkAppliedIndex(
-  wal: WalSummary,
-  database: { readonly appliedIndex: number; readonly path: string },
-  report: Report,
-): void {
-  const { appliedIndex, path } = database;
-  if (appliedIndex > wal.lastIndex) {
-    const text = `the applied index is ${appliedIndex}, but the WAL ends at ${wal.lastIndex}`;
-    report.corrupted(path, `${text}: the WAL is older than the database`, MISMATCH_ADVICE);
-  } else if (appliedIndex < wal.firstIndex - 1) {
-    const text = `the applied index is ${appliedIndex}, but the WAL starts at ${wal.firstIndex}`;
-    report.corrupted(path, `${text}: the database is older than the WAL`, MISMATCH_ADVICE);
   } else {
-    const unappliedCount = wal.lastIndex - appliedIndex;
-    report.ok(`applied index: ${appliedIndex}, ${unappliedCount} entries behind the WAL`);
+    report.ok(
+      `applied index: ${appliedIndex}, ${wal.lastIndex - appliedIndex} entries behind the WAL`,
+    );
+  }
+  if (wal.tornOffset === undefined) return;
+  report.note(
+    memberPaths(options).wal,
+    `torn write at offset ${wal.tornOffset}`,
+    "no action needed; nothing shows that the write was acknowledged, and startup discards it",
+  );
+}
+
+/** Reports the damage that has not decided the plan. */
+function reportOtherDamage(
+  disk: Disk,
+  { options, wal, database }: Inspection,
+  report: Report,
+): void {
+  const isNew = (path: string): boolean => report.findings.every((other) => other.path !== path);
+  const { path, corruption } = database;
+  if (corruption !== undefined && isNew(path)) report.corrupted(path, corruption);
+  for (const { error, isObsolete } of wal.holes.filter((hole) => isNew(hole.error.path))) {
+    const advice = "check the disk; Quorate starts without this old segment, but etcd may not";
+    if (isObsolete) report.note(error.path, error.problem, advice);
+    else report.corrupted(error.path, error.problem);
+  }
+  const { snap } = memberPaths(options);
+  for (const error of disk.isDirectory(snap) ? findBrokenSnapshots(disk, snap) : []) {
+    report.note(error.path, error.message, "check the disk; the member starts without this file");
   }
 }
 
-function checkSnapFiles(
-  disk: Disk,
-  dataDir: string,
-  walSnapshots: readonly WalSnapshot[],
-  report: Report,
-): void {
-  const { snap } = memberPaths({ dataDir, walDir: undefined });
-  const names = listSnapshots(disk, snap);
-  for (const name of names) {
-    const path = `${snap}/${name}`;
-    try {
-      readSnapshot(disk, path);
-    } catch (error) {
-      if (!(error instanceof SnapError)) throw error;
-      // `names` is sorted newest first. The WAL's initial snapshot record has no .snap file.
-      const isNeeded = name === names[0] && walSnapshots.length > 1;
-      if (isNeeded) report.corrupted(path, error.message);
-      else report.error(path, error.message, "delete the file; the WAL does not depend on it");
-    }
-  }
-  report.ok(`Raft snapshots: ${names.length}`);
+function logPositionOf(disk: Disk, inspection: Inspection): LogPosition {
+  const { wal, database } = inspection;
+  const appliedIndex = lastAppliedIndex(database.commits);
+  const isIntact = database.corruption === undefined && appliedIndex > 0;
+  const starts = Job.runSync(findBases(disk, inspection)).flatMap((base) =>
+    base.kind === "backup" ? [] : base.index,
+  );
+  if (isIntact) starts.push(appliedIndex);
+  return {
+    lastTerm: Math.max(termAt(wal, wal.lastIndex) ?? 0, isIntact ? database.commits[0]!.term : 0),
+    lastIndex: Math.max(wal.lastIndex, appliedIndex),
+    intactIndex: maxOf(
+      starts.map((index) => reachFrom(wal, index)),
+      0,
+    ),
+  };
 }
 
 // Membership check. It compares the database's member list with the one derived from the WAL, as a
@@ -599,38 +581,37 @@ const MEMBERSHIP_ADVICE =
 
 function checkMembers(
   disk: Disk,
-  dataDir: string,
-  { firstIndex, entries }: WalSummary,
+  { options: directories, wal }: Inspection,
   store: Store,
   report: Report,
 ): void {
   const records = new FileRecords(store);
   if (wasLastAppliedByQuorate(records)) return;
-  const { snap: snapDirectory, database } = memberPaths({ dataDir, walDir: undefined });
+  const { snap: snapDirectory, database } = memberPaths(directories);
   const options = { maxLearners: Number.POSITIVE_INFINITY, serverVersion: ETCD_VERSION };
   const members = new Members(records, options);
   members.restore();
   const index = records.get("meta", MetaKey.consistentIndex);
-  try {
-    const walMembers = membersFromWal({
-      disk,
-      snapDirectory,
-      entries,
-      maxLearners: options.maxLearners,
-      snapshot: { index: firstIndex - 1 },
-      appliedIndex: index === undefined ? 0 : readUint64(index),
-    });
-    if (walMembers === undefined) return;
-    const corrections = members.findCorrections(walMembers);
-    for (const { id, description: what } of corrections) {
-      const text = `member ${idText(id)} is out of date in the database: according to the WAL, it ${what}`;
-      report.error(database, text, MEMBERSHIP_ADVICE);
-    }
-    if (corrections.length === 0) report.ok("members: the database and the WAL agree");
-  } catch (error) {
-    // A corrupted .snap file has already been reported.
-    if (!(error instanceof SnapError)) throw error;
+  const snapshot = wal.snapshots.at(-1)!;
+  const entries: WalEntry[] = [];
+  for (const entry of readEntries(disk, wal, { after: snapshot.index, last: wal.lastIndex })) {
+    if (entry.data.length <= MAX_SMALL_ENTRY_BYTES) entries.push(entry);
   }
+  const walMembers = membersFromWal({
+    disk,
+    snapDirectory,
+    entries,
+    maxLearners: options.maxLearners,
+    snapshot,
+    appliedIndex: index === undefined ? 0 : readUint64(index),
+  });
+  if (walMembers === undefined) return;
+  const corrections = members.findCorrections(walMembers);
+  for (const { id, description: what } of corrections) {
+    const text = `member ${idText(id)} is out of date in the database: according to the WAL, it ${what}`;
+    report.error(database, text, MEMBERSHIP_ADVICE);
+  }
+  if (corrections.length === 0) report.ok("members: the database and the WAL agree");
 }
 
 // Local records.
@@ -644,7 +625,7 @@ function checkLocalRecords(disk: Disk, options: DataDirOptions, report: Report):
     if (file.kind !== "corrupted") continue;
     const path = records.pathOf(record);
     const policy = record.ifCorrupted;
-    if (policy.action === "refuse to start") report.corrupted(path, file.problem, policy.remedy);
+    if (policy.action === "refuse to start") report.error(path, file.problem, policy.remedy);
     else report.note(path, file.problem, `check the disk; ${policy.effect}`);
   }
   if (valid.length > 0) report.ok(`local records: ${valid.join(", ")}`);
@@ -663,7 +644,7 @@ class Report {
   readonly findings: Finding[] = [];
   /** Checks that passed. */
   readonly passed: string[] = [];
-  /** The default advice for corruption, which depends on the size of the cluster. */
+  /** The next step for any corruption. */
   readonly #defaultAdvice: string;
 
   constructor(defaultAdvice: string) {
@@ -678,15 +659,8 @@ class Report {
     this.findings.push({ severity: "error", path, message, advice });
   }
 
-  /** Reports corruption. `specificAdvice` is suggested before the default advice. */
-  corrupted(path: string, message: string, specificAdvice?: string): void {
-    this.error(
-      path,
-      message,
-      specificAdvice === undefined
-        ? this.#defaultAdvice
-        : `${specificAdvice}; or, ${this.#defaultAdvice}`,
-    );
+  corrupted(path: string, message: string): void {
+    this.error(path, message, this.#defaultAdvice);
   }
 
   note(path: string, message: string, advice: string): void {

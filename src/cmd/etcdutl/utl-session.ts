@@ -95,6 +95,17 @@ export class UtlSession {
     }
   }
 
+  /** Waits until no member has the database open, if it exists. @throws Exit after --timeout */
+  async awaitUnlocked(path: string): Promise<void> {
+    if (!this.deps.disk.exists(path)) return;
+    const file = this.deps.disk.open(path, { mode: "read" });
+    try {
+      await this.#waitForLock(path, () => file.tryLock("shared"));
+    } finally {
+      file.close();
+    }
+  }
+
   /** Opens a database for writing. @throws Exit if it stays locked or is corrupted */
   async openToWrite(path: string): Promise<Backend> {
     const { disk, clock } = this.deps;

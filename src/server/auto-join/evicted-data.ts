@@ -55,7 +55,7 @@ export class EvictedData {
    */
   mark(memberId: bigint): void {
     const { member, wal } = memberPaths(this.#options);
-    for (const directory of [member, wal]) {
+    for (const directory of [member, wal].filter((path) => this.#disk.exists(path))) {
       const neededBytes = this.#sizeBytes(directory);
       const freeBytes = this.#disk.freeBytes(directory);
       if (freeBytes >= neededBytes) continue;

@@ -138,14 +138,15 @@ export class JoinService {
   }
 
   /** @throws JoinRejection if the member has been removed */
-  *#checkStanding({ cluster, member = "" }: Readonly<Record<string, string>>): Task {
+  *#checkStanding({ cluster, member = "", damaged }: Readonly<Record<string, string>>): Task {
     const { clusterId, members } = this.#deps;
     if (cluster !== idText(clusterId)) throw new Error("it belongs to another cluster");
     if (!/^[0-9a-f]{1,16}$/.test(member)) throw new Error("malformed member ID");
     const id = BigInt(`0x${member}`);
     // Only an operator's removal is final, so any other response needs a quorum.
     if (!members.isRemoved(id) || members.isEvicted(id)) yield* this.#catchUp();
-    if (members.isEvicted(id)) yield* this.requireUsableMajority(id);
+    const givesUpData = members.isRemoved(id) ? members.isEvicted(id) : damaged !== undefined;
+    if (givesUpData) yield* this.requireUsableMajority(id);
     // Check again, because an operator may have removed the successor in the meantime.
     if (members.isEvicted(id)) throw new JoinRejection(JoinStatus.Evicted, "it was evicted");
     if (members.isRemoved(id)) throw new JoinRejection(JoinStatus.Removed, "it was removed");

@@ -129,7 +129,6 @@ export class Joiner {
     if (unused === undefined && io.disk.exists(database)) {
       throw new UnusableDataError(
         `there is a database at ${database}, but no write-ahead log in ${wal}`,
-        `restore the missing WAL directory, or remove ${options.dataDir} to rejoin the cluster`,
       );
     }
     // An identity that was copied from another host must not be used here too. Otherwise save it

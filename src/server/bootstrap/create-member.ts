@@ -25,6 +25,7 @@ import { type BackupHost, createBackup } from "../backup/subsystem.ts";
 import { guardIncarnation } from "../cluster/incarnation.ts";
 import { type ClusterSubsystem, createCluster } from "../cluster/subsystem.ts";
 import type { MemberCore } from "../core.ts";
+import { handleLostEntries } from "../damage/lost-entries.ts";
 import { createDiskHealth } from "../disk/subsystem.ts";
 import type { ProcessStats } from "../health/resources.ts";
 import { createHealth, type HealthSubsystem } from "../health/subsystem.ts";
@@ -51,7 +52,6 @@ import { createSnapshots, type SnapshotSubsystem } from "../snapshots/subsystem.
 import { EventLog } from "../usage/event-log.ts";
 import { UsageMonitor } from "../usage/usage-monitor.ts";
 import { WatchScheduler } from "../watch-scheduler.ts";
-import { recoveryAdvice } from "./advice.ts";
 import { type Booted, boot } from "./boot.ts";
 import { recordJoinAfterRestore } from "./restored.ts";
 
@@ -175,7 +175,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     snapshots: () => snapshots,
     isRepairing,
     restoredChecksum: booted.restoredChecksum,
-    advice: () => recoveryAdvice(disk, options, members.all()),
+    openBackups: deps.openBackups,
     successor: () => placement.immediateSuccessor(),
     stopServices: () => lifecycle.stopServices(),
   });
@@ -321,6 +321,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     configuredPeerUrls: options.initialCluster.get(options.name) ?? [],
     isRepairing,
     onHeartbeat: (senderId) => health.links.onHeartbeat(senderId),
+    onEntriesLost: (index) => handleLostEntries(core, index),
     failoverRank: () => placement.failoverRank(),
     handleRequest: (request, respond) => peerRequests.handle(request, respond),
     onRemoved: autoJoin ? () => autoJoin.evictionMonitor.onRemoved() : stopPermanently,
@@ -424,7 +425,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
 
   return {
     start: () => {
-      events.start({ isQuarantined: isRepairing });
+      events.start({ isQuarantined: isRepairing, repairs: booted.repairs });
       lifecycle.start();
     },
     stop: (done) => {

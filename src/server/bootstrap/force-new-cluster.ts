@@ -19,6 +19,7 @@
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { Job } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
+import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { Clock, Disk } from "../../io/io.ts";
 import { encodeMember, encodePromotion, idText, Members } from "../../state/members.ts";
 import type { Backend } from "../../storage/backend.ts";
@@ -84,19 +85,29 @@ export async function forceNewCluster(deps: ForceDeps): Promise<number> {
     const snapshot = snapshotRecords.at(-1);
     // Without a WAL snapshot record, there is no log to append to.
     if (snapshot === undefined) return 0;
+    // The membership would be outdated. Before etcd 3.5, a restore stored no applied index.
+    const isRestored = backend.appliedIndex === 0 && backend.lastRevision > 1;
+    if (backend.appliedIndex < snapshot.index && !isRestored) {
+      throw new UnusableDataError(
+        `cannot force a new cluster: the database ${dataDir.databasePath} is older than the log`,
+        'use "etcdutl recover" instead',
+      );
+    }
     const { wal, contents } = Wal.open(walOptions, snapshot, {
       appliedIndex: backend.appliedIndex,
+      check({ lastIndex }) {
+        if (backend.appliedIndex > lastIndex) {
+          log.error("adjusted commit index is ahead of the last WAL entry", {
+            "adjusted-commit-index": backend.appliedIndex,
+            "last-wal-entry-index": lastIndex,
+          });
+        }
+        // Appending after a gap would corrupt the WAL.
+        checkWalEnd(lastIndex, backend.appliedIndex, dataDir);
+      },
     });
     try {
       const { lastIndex } = contents;
-      if (backend.appliedIndex > lastIndex) {
-        log.error("adjusted commit index is ahead of the last WAL entry", {
-          "adjusted-commit-index": backend.appliedIndex,
-          "last-wal-entry-index": lastIndex,
-        });
-      }
-      // Appending after a gap would corrupt the WAL.
-      checkWalEnd(lastIndex, backend.appliedIndex, dataDir);
       const { nodeID, clusterID } = decodeMetadata(contents.metadata);
       const stored = contents.hardState ?? { term: 0, vote: 0n, commit: 0 };
       // A member that has never heard from a leader is in term 0, which no entry may have. A crash

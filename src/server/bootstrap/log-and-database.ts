@@ -5,6 +5,8 @@
 // The invariant is:
 //
 //   index of the newest snapshot record  ≤  the database's applied index  ≤  last index in the WAL
+//
+// These checks are cheap enough for every startup. After a failure, damage/plan.ts explains it.
 
 import { CorruptionError } from "../../base/corruption-error.ts";
 import type { Steps } from "../../base/job.ts";
@@ -17,6 +19,7 @@ import { Backend } from "../../storage/backend.ts";
 import type { BackendOptions } from "../../storage/backend-options.ts";
 import { OVERLOAD_BYTES } from "../../storage/batch.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
+import { wasLastAppliedByQuorate } from "../../storage/schema.ts";
 import { DatabaseCorruptedError, readAppliedIndex } from "../../storage/store.ts";
 import type { WalContents, WalSnapshot } from "../../storage/wal/read-log.ts";
 import type { WalOptions } from "../../storage/wal/wal.ts";
@@ -51,12 +54,6 @@ export function installReceivedDatabase(
 }
 
 /**
- * etcd's error message for a database that is too old for its log. Tools search for this message.
- */
-const ETCD_ERROR_MESSAGE =
-  "failed to find database snapshot file (snap: snapshot file doesn't exist)";
-
-/**
  * Checks that the database exists, unless it can be rebuilt by replaying the WAL. This runs before
  * startup creates an empty database, which would hide from an operator that the file was missing.
  *
@@ -67,11 +64,7 @@ export function checkHasDatabase(dataDir: DataDir, snapshotRecords: readonly Wal
   if (!dataDir.hasWal || dataDir.hadDatabase) return;
   const snapshot = snapshotRecords.at(-1);
   if (snapshot === undefined || snapshot.index === 0) return;
-  throw new UnusableDataError(
-    `there is no database ${dataDir.databasePath}, and the log in ${dataDir.walDirectory} begins ` +
-      `after entry ${snapshot.index}; ${ETCD_ERROR_MESSAGE}`,
-    "restore the missing database file",
-  );
+  throw new UnusableDataError(`there is no database ${dataDir.databasePath}`);
 }
 
 /** @throws UnusableDataError if the database has applied entries although there is no WAL */
@@ -83,7 +76,6 @@ export function checkDatabaseIsNew(
   throw new UnusableDataError(
     `the database ${databasePath} has applied entries up to ${appliedIndex}, but there is no ` +
       `write-ahead log in ${walDirectory}`,
-    "restore the missing WAL directory",
   );
 }
 
@@ -102,19 +94,13 @@ export function requireWalSnapshot(
   if (snapshot === undefined) {
     throw new UnusableDataError(
       `the log in ${walDirectory} has no valid snapshot record, not even the initial one`,
-      "restore the WAL directory",
     );
   }
   // Before etcd 3.5, restoring a backup produced a database with keys but without an applied index.
   // A missing applied index therefore does not mean that the database is too old for its log.
   const isRestored = appliedIndex === 0 && state.mvcc.currentRevision > 1;
   if (appliedIndex < snapshot.index && !isRestored) {
-    throw new UnusableDataError(
-      `the database ${databasePath} has applied entries only up to ${appliedIndex}, but the log ` +
-        `in ${walDirectory} begins after entry ${snapshot.index}: the database is older than ` +
-        `the log; ${ETCD_ERROR_MESSAGE}`,
-      "restore the database that belongs to this log",
-    );
+    throw new UnusableDataError(`the database ${databasePath} is older than the log`);
   }
   return snapshot;
 }
@@ -122,18 +108,24 @@ export function requireWalSnapshot(
 /** @throws UnusableDataError if the WAL is older than the database or belongs to another cluster */
 export function checkWalMatches(
   contents: WalContents,
-  appliedIndex: number,
+  backend: Backend,
   state: State,
   paths: DataPaths,
 ): void {
+  const { appliedIndex } = backend;
   checkWalEnd(contents.lastIndex, appliedIndex, paths);
   const { databasePath, walDirectory } = paths;
+  // The WAL may also have lost a write that replaced uncommitted entries.
+  const { base, entries } = contents;
+  const logged = appliedIndex === base.index ? base : entries[appliedIndex - base.index - 1];
+  if (logged !== undefined && logged.term < backend.term && wasLastAppliedByQuorate(backend)) {
+    throw new UnusableDataError(`the log in ${walDirectory} has an outdated entry ${appliedIndex}`);
+  }
   const { nodeID, clusterID } = decodeMetadata(contents.metadata);
   if (hasUnappliedConfChange(contents, appliedIndex) || !isForeign(state, nodeID)) return;
   throw new UnusableDataError(
     `the log in ${walDirectory} belongs to member ${idText(nodeID)} of cluster ${idText(clusterID)}, ` +
       `which is not in the database ${databasePath}: they belong to different clusters`,
-    "restore the matching log or database",
   );
 }
 
@@ -147,7 +139,6 @@ export function checkWalEnd(
   throw new UnusableDataError(
     `the database ${databasePath} has applied entries up to ${appliedIndex}, but the log in ` +
       `${walDirectory} ends with entry ${lastIndex}: the log is older than the database`,
-    "restore the log that belongs to this database",
   );
 }
 

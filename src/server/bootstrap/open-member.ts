@@ -3,24 +3,25 @@
 //   set evicted data aside ─► if empty, find a cluster ─► load the data ─► create the Member
 //   └──────────── only with --auto-join ──────────────┘
 //
+// If the data is damaged, startup takes one step to repair it and begins again.
+//
 // When the member calls `onRestart`, its owner stops it and calls `openMember` again.
 
+import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { Io, Network, RequestNetwork } from "../../io/io.ts";
-import { nextIteration, type Task } from "../../io/task.ts";
+import { runInSlices, type Task } from "../../io/task.ts";
 import { memberPaths } from "../../storage/data-dir.ts";
 import { hasWal } from "../../storage/wal/segment.ts";
 import { EvictedData } from "../auto-join/evicted-data.ts";
 import { Joiner } from "../auto-join/joiner.ts";
 import type { Member } from "../member/member.ts";
 import type { JoinedCluster } from "../options.ts";
-import { type Booted, boot } from "./boot.ts";
+import { boot } from "./boot.ts";
 import { createMember, type MemberDeps } from "./create-member.ts";
+import { repairAtStartup } from "./startup-repair.ts";
 
-/**
- * How long loading the data directory may run before it yields to the event loop. Signals and
- * health probes wait at most this long.
- */
-const BOOT_SLICE_MS = 10;
+/** Damage to several files takes several repairs. If it takes more, they do not last. */
+const REPAIRS_PER_STARTUP = 4;
 
 export interface OpenMemberDeps extends MemberDeps {
   readonly io: Io & { readonly network: Network & RequestNetwork };
@@ -36,9 +37,20 @@ export interface OpenMemberDeps extends MemberDeps {
 export function* openMember(deps: OpenMemberDeps): Task<Member> {
   const { io, options } = deps;
   if (options.autoJoin === undefined) new EvictedData(io.disk, options).unmark();
-  const joined = options.autoJoin === undefined ? options.joined : yield* autoJoin(deps);
-  const memberDeps = { ...deps, options: { ...options, joined } };
-  return createMember(memberDeps, yield* bootInSlices(memberDeps));
+  const repairs: string[] = [];
+  for (let count = 0; ; count++) {
+    try {
+      const joined = options.autoJoin === undefined ? options.joined : yield* autoJoin(deps);
+      const memberDeps = { ...deps, options: { ...options, joined } };
+      const booted = yield* runInSlices(io.clock, boot(memberDeps));
+      return createMember(memberDeps, { ...booted, repairs: [...repairs, ...booted.repairs] });
+    } catch (error) {
+      const isUndecided = error instanceof UnusableDataError && error.remedy === undefined;
+      if (!isUndecided || count === REPAIRS_PER_STARTUP) throw error;
+      const repair = yield* repairAtStartup(deps, error);
+      if (repair !== undefined) repairs.push(repair);
+    }
+  }
 }
 
 /** Returns the cluster that has admitted this member. Undefined if it has data or bootstraps. */
@@ -53,22 +65,5 @@ function* autoJoin(deps: OpenMemberDeps): Task<JoinedCluster | undefined> {
     if (decision.kind === "join") return decision.cluster;
     if (decision.kind === "bootstrap") return undefined;
     log.warn("the data directory was replaced during startup", { "data-dir": options.dataDir });
-  }
-}
-
-/**
- * Bypasses the `JobQueue`, which would log slow steps as event-loop stalls even though there are no
- * clients to delay yet.
- */
-function* bootInSlices(deps: MemberDeps): Task<Booted> {
-  const { clock } = deps.io;
-  const steps = boot(deps);
-  for (;;) {
-    const untilMs = clock.monotonicMs() + BOOT_SLICE_MS;
-    do {
-      const { done, value } = steps.next();
-      if (done === true) return value;
-    } while (clock.monotonicMs() < untilMs);
-    yield* nextIteration(clock);
   }
 }

@@ -4,12 +4,11 @@
 // only the membership, taken from the `.snap` file at which the log begins. Replaying the log then
 // applies the later membership changes.
 //
-// That file may be missing, because etcd 3.7 does not need it. The member IDs then come from the
+// That file may be missing or unreadable, as in etcd 3.7. The member IDs then come from the
 // WAL's snapshot record, which has a checksum, and only the names and URLs come from the corrupted
 // database or from --initial-cluster. A wrong URL can delay the repair, but it cannot change a
 // quorum, and peers reject messages that are addressed to another member.
 
-import { Job } from "../../base/job.ts";
 import { latin1Bytes } from "../../base/latin1.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { Disk } from "../../io/io.ts";
@@ -18,12 +17,12 @@ import type { Backend } from "../../storage/backend.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { Bucket, ClusterKey, MEMBER_REMOVED } from "../../storage/schema.ts";
 import type { V2Membership } from "../../storage/snapshot/v2-store.ts";
-import { readLogSteps, type WalSnapshot } from "../../storage/wal/read-log.ts";
-import { replayMembers, snapFileMembers } from "../snapshots/logged-members.ts";
-import { membersInDatabase } from "./advice.ts";
+import type { WalSnapshot } from "../../storage/wal/read-log.ts";
+import { readCommits } from "../damage/inspection.ts";
+import { snapFileMembers } from "../snapshots/logged-members.ts";
 
 /** Where the placeholder's membership comes from. */
-export interface MembershipSources {
+interface MembershipSources {
   readonly disk: Disk;
   readonly dataDir: DataDir;
   /** The WAL's newest snapshot record. */
@@ -66,30 +65,16 @@ export function fillPlaceholder(backend: Backend, sources: MembershipSources): v
   backend.resetApplied(snapshot.index, snapshot.term);
 }
 
-/**
- * Reports whether the log shows a working cluster with other members, from which this member could
- * fetch a healthy database.
- * @throws WalError, SnapError
- */
-export function hasPeers(sources: MembershipSources, maxLearners: number): boolean {
-  const { disk, dataDir, snapshot } = sources;
-  const { contents } = Job.runSync(readLogSteps(disk, dataDir.walDirectory, snapshot));
-  const { entries, hardState } = contents;
-  // Term 1 belongs to the bootstrap or restore. The first election begins term 2.
-  if (hardState === undefined || hardState.term < 2) return false;
-  const membership = membershipAtSnapshot(sources);
-  const replay = { entries, maxLearners, appliedIndex: Number.POSITIVE_INFINITY };
-  const members = membership && replayMembers(membership, replay);
-  return members !== undefined && members.all().length > 1;
-}
-
 /** Returns undefined if the members, or the URLs of all of them, are unknown. */
 function membershipAtSnapshot(sources: MembershipSources): V2Membership | undefined {
   const { disk, dataDir, snapshot, configured } = sources;
   const dumped = snapFileMembers({ disk, snapDirectory: dataDir.snapDirectory, snapshot });
   if (dumped !== undefined || snapshot.confState === undefined) return dumped;
-  const path = dataDir.isQuarantined ? dataDir.corruptedPath : dataDir.databasePath;
-  const candidates = [...(membersInDatabase(disk, path) ?? []), ...configured];
+  const commits = readCommits(disk, dataDir.corruptedPath);
+  const candidates = [
+    ...commits.flatMap(({ membership }) => membership?.members ?? []),
+    ...configured,
+  ];
   const { voters, learners } = snapshot.confState;
   const members = [...voters, ...learners].map((id): MemberRecord => {
     const found = candidates.find((candidate) => candidate.id === id);

@@ -24,6 +24,12 @@ import { decodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
 import { EntryType } from "../../wire/generated/messages/raft.ts";
 import { replayMembers, snapFileMembers } from "../snapshots/logged-members.ts";
 
+/**
+ * A larger file may have data, even if its meta pages lead to none.
+ * @fixed by the size of a new database
+ */
+const BLANK_PAGES = 8;
+
 /** The state that one of a database file's two meta pages describes. */
 export interface Commit {
   readonly path: string;
@@ -75,6 +81,7 @@ export function* inspect(disk: Disk, options: DataDirOptions): Steps<Inspection>
   const wal = yield* scanWal(disk, paths.wal, appliedIndex);
   const metadata = unlessDamaged(() => wal.metadata && decodeMetadata(wal.metadata));
   const snapshotIndex = wal.snapshots.at(-1)?.index ?? 0;
+  const members = yield* latestMembers(disk, paths.snap, wal, corruption ? undefined : commits[0]);
   return {
     options,
     ids: metadata && { memberId: metadata.nodeID, clusterId: metadata.clusterID },
@@ -82,7 +89,7 @@ export function* inspect(disk: Disk, options: DataDirOptions): Steps<Inspection>
     database: { path, commits, corruption },
     received: readCommits(disk, `${paths.snap}/${snapshotDbFileName(snapshotIndex)}`)[0],
     committedIndex: Math.max(appliedIndex, wal.hardState?.commit ?? 0),
-    members: yield* latestMembers(disk, paths.snap, wal, corruption ? undefined : commits[0]),
+    members: members.length > 0 ? members : (commits[0]?.membership?.members ?? []),
   };
 }
 
@@ -153,7 +160,13 @@ function isBlank(disk: Disk, path: string): boolean {
   if (!disk.exists(path)) return true;
   const commits = readCommits(disk, path);
   if (commits.length > 0) {
-    return commits.length === 2 && commits.every((one) => one.appliedIndex === 0 && !one.hasKeys);
+    return (
+      commits.length === 2 &&
+      commits.every(
+        ({ appliedIndex, hasKeys, meta }) =>
+          appliedIndex === 0 && !hasKeys && meta.pageCount <= BLANK_PAGES,
+      )
+    );
   }
   const file = disk.open(path, { mode: "read" });
   try {

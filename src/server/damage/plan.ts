@@ -61,7 +61,7 @@ export function* planFor(disk: Disk, inspection: Inspection): Steps<Plan> {
   const bases = (yield* findBases(disk, inspection)).filter((base) => isProven(inspection, base));
   // A quarantine would disqualify an outdated database as a base, so use it now if it is the best.
   if (canAskPeers && bases[0]?.kind !== "database") return { ...damage, action: "quarantine" };
-  // A crash alone does not corrupt a database, so this write may have been acknowledged and applied.
+  // A crash alone does not corrupt a database, so this write may have been acknowledged.
   const isTailInDoubt =
     wal.tornOffset !== undefined && database.corruption && newest?.appliedIndex === undefined;
   if (bases.length === 0 || isTailInDoubt) return { ...damage, action: giveUp };
@@ -69,16 +69,22 @@ export function* planFor(disk: Disk, inspection: Inspection): Steps<Plan> {
 }
 
 /** Reports whether a member may use a base by itself. A backup is checked once it is fetched. */
-export function isProven({ wal }: Inspection, base: Base): boolean {
+export function isProven(
+  { wal }: Inspection,
+  base: Base,
+  lastIndex: number = wal.lastIndex,
+): boolean {
   if (base.kind === "backup") return true;
   const isVerified = base.kind === "empty" || base.commit.hasChecksums;
-  return isVerified && reachFrom(wal, base.index) === wal.lastIndex;
+  return isVerified && reachFrom(wal, base.index) >= lastIndex;
 }
 
 /** Returns what is left if the member cannot repair itself. */
-export function lastResort({ members, ids, database }: Inspection): "replace" | "recover" {
-  const known = members.length > 0 ? members : (database.commits[0]?.membership?.members ?? []);
-  const voters = known.filter(({ isLearner }) => !isLearner);
+export function lastResort({
+  members,
+  ids,
+}: Pick<Inspection, "members" | "ids">): "replace" | "recover" {
+  const voters = members.filter(({ isLearner }) => !isLearner);
   // The others can replace a voter only if they are a quorum without it.
   const isVoter = ids === undefined || voters.some(({ id }) => id === ids.memberId);
   return voters.length > (isVoter ? 2 : 0) ? "replace" : "recover";
@@ -92,7 +98,10 @@ export function findLoss(disk: Disk, inspection: Inspection): Damage | undefined
   const applied = `the database ${database.path} has applied entries up to ${appliedIndex}`;
   const ends = `the log in ${path} ends with entry ${wal.lastIndex}`;
   if (!hasWal(disk, path)) {
-    return { path, problem: `${applied}, but there is no write-ahead log in ${path}` };
+    return {
+      path,
+      problem: `${applied}, but there is no write-ahead log in ${path} (check --wal-dir)`,
+    };
   }
   if (!wal.isEndIntact || wal.metadata === undefined) {
     const error = wal.holes.at(-1)?.error;
@@ -162,7 +171,10 @@ function mayBeUnmounted(disk: Disk, options: DataDirOptions): boolean {
 /** Returns the operator's one next step for a stopped member, as a clause without a period. */
 export function nextStep(
   plan: Exclude<Plan, { action: "start" }> | { readonly action: "replace" | "recover" },
-  { options, ids }: Pick<Inspection, "options" | "ids">,
+  {
+    options,
+    ids,
+  }: { readonly options: DataDirOptions; readonly ids: { readonly memberId: bigint } | undefined },
 ): string {
   const start = "start the member with --auto-repair, which is the default; it then";
   switch (plan.action) {

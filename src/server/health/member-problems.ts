@@ -20,9 +20,9 @@ export function repairedProblems(cluster: Cluster): KnownProblem[] {
     const name = displayName(member);
     return newProblem("member-repaired", {
       memberId: member.id,
-      summary: `${name} repaired its corrupted database ${shortDurationText(lastRepairAgeMs)} ago`,
+      summary: `${name} repaired a corrupted file ${shortDurationText(lastRepairAgeMs)} ago`,
       details: [
-        `${name} is serving again, with a copy of a peer's data. The cause is not known, so check its disk and memory.`,
+        `${name} is serving again. The cause is not known, so check its disk and memory.`,
         ...(repairCount > 1 ? [`It has been repaired ${repairCount} times.`] : []),
       ],
       checks: [onHost("dmesg --level=err,warn", member)],

@@ -13,16 +13,28 @@
 // the WAL's last snapshot record and its last entry. To keep the copy in that range, it is
 // installed only once the WAL durably contains the entry at the copy's applied index, and no
 // snapshot records are written in the meantime.
+//
+// If no peer can help, the member tries to rebuild the database from its own WAL instead.
 
 import { assert } from "../../base/assert.ts";
-import type { Logger } from "../../base/log.ts";
-import { type Clock, type Disk, type Network, removeQuietly } from "../../io/io.ts";
+import { type Network, removeQuietly } from "../../io/io.ts";
 import { PeerError } from "../../io/peer-error.ts";
-import { attempt, Condition, race, sleep, type Task, type TaskScope } from "../../io/task.ts";
+import {
+  attempt,
+  Condition,
+  race,
+  runInSlices,
+  sleep,
+  type Task,
+  type TaskScope,
+} from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { idText, type Members } from "../../state/members.ts";
-import type { DataDir } from "../../storage/data-dir.ts";
 import type { SnapshotMetadata } from "../../wire/generated/messages/raft.ts";
+import { inspect } from "../damage/inspection.ts";
+import { isProven, nextStep } from "../damage/plan.ts";
+import { findBases } from "../damage/rebuild.ts";
+import { rebuildInPlace, type SelfRepairDeps } from "../damage/self-repair.ts";
 import { callPeer, type IncomingCall } from "../peer-rpc.ts";
 import type { LogSnapshots } from "../snapshots/log-snapshots.ts";
 import type { SnapshotSender } from "../snapshots/sender.ts";
@@ -34,25 +46,26 @@ const POLL_MS = 200;
 const MIN_RETRY_MS = 200;
 const MAX_RETRY_MS = 30_000;
 
-interface RepairDeps {
-  readonly clock: Clock;
+/** The peers get this many attempts, about 3 s, because they may be starting too. */
+const ATTEMPTS_BEFORE_REBUILD = 5;
+/** A rebuild reads all files, but may succeed later if a backup or disk space was unavailable. */
+const REBUILD_RETRY_MS = 300_000;
+
+interface RepairDeps extends SelfRepairDeps {
   readonly tasks: TaskScope;
-  readonly disk: Disk;
-  readonly log: Logger;
+  /** The placeholder. */
+  readonly backend: { readonly appliedIndex: number };
   readonly network: Pick<Network, "request">;
   readonly raft: Pick<Raft, "lead" | "isEntryDurable">;
   readonly members: Members;
   readonly memberId: bigint;
   readonly clusterId: bigint;
-  readonly dataDir: DataDir;
   readonly provenance: Pick<Provenance, "recordCopy">;
   /**
    * Writes the WAL's snapshot records, except while `isSuspended`. `lastIndex` is the index of the
    * newest record.
    */
   readonly snapshots: () => Pick<LogSnapshots, "isSuspended" | "lastIndex">;
-  /** Returns what the operator should do if no peer can help. */
-  readonly advice: () => string;
   readonly restart: () => void;
   readonly fatal: (error: Error) => void;
 }
@@ -63,6 +76,9 @@ export class Repair {
   readonly #deps: RepairDeps;
   /** A verified snapshot that has not been installed or discarded yet. */
   #received: SnapshotMetadata | undefined;
+  #nextRebuildMs = 0;
+  /** Why the last rebuild failed; empty if none has. */
+  #rebuildError = "";
   readonly #arrival = new Condition();
 
   constructor(deps: RepairDeps) {
@@ -94,12 +110,54 @@ export class Repair {
         this.#install(result);
         return;
       }
-      const error = result.message;
+      if (yield* this.#rebuildIfDue(attempts + 1)) {
+        this.#deps.restart();
+        return;
+      }
+      const error = this.#describeFailure(result);
       if (error !== this.lastError) log.warn("failed to repair this member", { error });
       this.lastError = error;
       // Resume log truncation, or the log of a member that cannot be repaired would fill the disk.
       snapshots().isSuspended = false;
     }
+  }
+
+  /** Returns true if the database has been replaced. Snapshot records must be suspended. */
+  *#rebuildIfDue(failedAttempts: number): Task<boolean> {
+    const { clock, members, dataDir } = this.#deps;
+    const isEarly = members.all().length > 1 && failedAttempts < ATTEMPTS_BEFORE_REBUILD;
+    if (isEarly || clock.monotonicMs() < this.#nextRebuildMs) return false;
+    const error = yield* attempt(this.#rebuild());
+    if (error instanceof Error) this.#rebuildError = error.message;
+    this.#nextRebuildMs = clock.monotonicMs() + REBUILD_RETRY_MS;
+    return !dataDir.isQuarantined;
+  }
+
+  *#rebuild(): Task {
+    const { disk, clock, options, backend, provenance, memberId } = this.#deps;
+    if (options.autoRepair === false) throw new Error("--auto-repair is off");
+    // The WAL may be growing, but the entries up to this index are durable and committed.
+    const index = backend.appliedIndex;
+    const inspection = yield* runInSlices(clock, inspect(disk, options));
+    const bases = yield* runInSlices(clock, findBases(disk, inspection));
+    yield* rebuildInPlace(this.#deps, inspection, {
+      index,
+      bases: bases.filter((base) => isProven(inspection, base, index)),
+      beforeInstall: ({ kind }) => {
+        // Continuous backup may have used another member's files.
+        if (kind === "backup") provenance.recordCopy(memberId, index);
+      },
+    });
+  }
+
+  #describeFailure({ message }: Error): string {
+    if (this.#rebuildError === "") return message;
+    const { raft, options, memberId } = this.#deps;
+    const action = raft.lead === 0n ? "recover" : "replace";
+    return (
+      `${message}, and the database cannot be rebuilt (${this.#rebuildError}). If that cannot be ` +
+      `fixed, stop this member and ${nextStep({ action }, { options, ids: { memberId } })}`
+    );
   }
 
   /** Runs `task`, but only until a snapshot has arrived. */
@@ -133,7 +191,7 @@ export class Repair {
    * Asks a peer for a snapshot, and polls the peer until the task is canceled or an error occurs.
    */
   *#requestTransfer(attempts: number): Task {
-    const { clock, log, raft, members, memberId, advice } = this.#deps;
+    const { clock, log, raft, members, memberId } = this.#deps;
     // Try the leader first, because it is the most up to date. After each failed attempt, start
     // with the next peer in the list.
     const peers = members.all().filter(({ id }) => id !== memberId);
@@ -162,7 +220,7 @@ export class Repair {
       }
     }
     const reasons = failures.length === 0 ? "there are no other members" : failures.join("; ");
-    throw new Error(`no peer can provide a snapshot (${reasons}). To recover, ${advice()}`);
+    throw new Error(`no peer can provide a snapshot (${reasons})`);
   }
 
   #install({ index }: SnapshotMetadata): void {

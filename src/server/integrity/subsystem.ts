@@ -6,6 +6,7 @@ import type { KeyValueHash } from "../../state/mvcc/hash.ts";
 import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
 import type { InternalWriter } from "../admission/internal-write.ts";
 import type { MemberCore } from "../core.ts";
+import type { SelfRepairDeps } from "../damage/self-repair.ts";
 import type { ReplicationSubsystem } from "../replication/subsystem.ts";
 import type { SnapshotSubsystem } from "../snapshots/subsystem.ts";
 import type { ChecksumSample } from "./checksum-history.ts";
@@ -42,8 +43,7 @@ interface IntegritySubsystemDeps {
   /** True if the member was started on a placeholder database. */
   readonly isRepairing: boolean;
   readonly restoredChecksum: ChecksumSample | undefined;
-  /** Returns what an operator should do if the repair is impossible. */
-  readonly advice: () => string;
+  readonly openBackups: SelfRepairDeps["openBackups"];
   readonly successor: () => bigint | undefined;
   readonly stopServices: () => void;
 }
@@ -53,7 +53,7 @@ export function createIntegrity(
   deps: IntegritySubsystemDeps,
 ): IntegritySubsystem {
   const { options, random, dataDir, raft } = core;
-  const { snapshots, isRepairing, successor, stopServices, advice } = deps;
+  const { snapshots, isRepairing, successor, stopServices, openBackups } = deps;
   const quarantine = new Quarantine({
     ...core,
     tickMs: options.tickMs,
@@ -87,7 +87,7 @@ export function createIntegrity(
     intervalMs: options.scrubIntervalMs,
   });
   const repair = isRepairing
-    ? new Repair({ ...core, snapshots: () => snapshots().log, provenance, advice })
+    ? new Repair({ ...core, snapshots: () => snapshots().log, provenance, openBackups })
     : undefined;
   return {
     consistency,

@@ -51,6 +51,8 @@ export interface PeersDeps {
   readonly isRepairing?: boolean;
   /** Called for each heartbeat, and for each response to one. */
   readonly onHeartbeat?: (senderId: bigint) => void;
+  /** Called if the leader knows of an acknowledgment of `index`, which is not in the log. */
+  readonly onEntriesLost?: (index: number) => void;
   /** Returns how many voters should campaign before this one if the leader is gone. */
   readonly failoverRank: () => number;
   readonly handleRequest: (request: PeerRequest, respond: (response: PeerResponse) => void) => void;
@@ -300,12 +302,23 @@ export class Peers implements PeerHandlers {
     // A snapshot message is only valid together with its database, so it must arrive through
     // `onSnapshot` below.
     if (message.type === MessageType.MsgSnap) return;
+    if (this.#provesLostEntries(message)) {
+      this.isParticipating = false;
+      this.#raft.resign();
+      this.#deps.onEntriesLost?.(message.commit);
+      return;
+    }
     if (isHeartbeatOrResponse(message)) this.#deps.onHeartbeat?.(message.from);
     if (message.type === MessageType.MsgProp) {
       this.#heldProposals.offer(message, this.#deps.clock.monotonicMs());
     } else this.#raft.step(message);
     // Heartbeat responses, and acknowledgments beyond the quorum, usually leave nothing to do.
     if (this.#raft.hasReady()) this.#deps.wake();
+  }
+
+  #provesLostEntries({ type, term, commit }: Message): boolean {
+    const raft = this.#raft;
+    return type === MessageType.MsgHeartbeat && commit > raft.lastIndex && term >= raft.term;
   }
 
   /** Handles an incoming MsgSnap. Returns the sink to which the transport writes the database. */

@@ -65,9 +65,7 @@ export function correctMembersFromWal({
 
 /**
  * Returns the membership as of `appliedIndex`, or undefined if the `.snap` file is missing or
- * empty.
- *
- * @throws SnapError if the `.snap` file is corrupted
+ * unreadable.
  */
 export function membersFromWal(deps: LoggedMembersDeps): Members | undefined {
   const dumped = snapFileMembers(deps);

@@ -55,13 +55,24 @@ export class EventLog {
    * Records why the member has started. A member enters and leaves quarantine by restarting, so
    * comparing this startup with the log finds both, even if the previous process crashed.
    */
-  start({ isQuarantined }: { readonly isQuarantined: boolean }): void {
+  start({
+    isQuarantined,
+    repairs = [],
+  }: {
+    readonly isQuarantined: boolean;
+    readonly repairs?: readonly string[];
+  }): void {
     this.#deps.tasks.spawn("event log", this.#file.run());
     const last = this.list().findLast(({ kind }) => kind === "quarantine" || kind === "repair");
     const wasQuarantined = last?.kind === "quarantine";
     if (isQuarantined === wasQuarantined) this.#recordStartup();
-    else if (wasQuarantined) this.record("repair", "Repaired: the database was replaced");
-    else this.record("quarantine", "Quarantined: the database is corrupted", { failed: true });
+    if (isQuarantined) {
+      // A repair event would mean that the quarantine has ended.
+      const text = ["Quarantined: the database is corrupted", ...repairs].join("; ");
+      if (!wasQuarantined) this.record("quarantine", text, { failed: true });
+    } else if (wasQuarantined || repairs.length > 0) {
+      this.record("repair", `Repaired: ${repairs.join("; ") || "the database was replaced"}`);
+    }
   }
 
   #recordStartup(): void {

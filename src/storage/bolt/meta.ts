@@ -159,16 +159,6 @@ export function readValidMetas(source: PageSource): Meta[] {
 }
 
 /**
- * Reports whether either meta page is invalid, in which case `readNewestMeta` may return an old
- * state.
- */
-export function hasInvalidMeta(source: PageSource, pageSize: number): boolean {
-  return [0, pageSize].some(
-    (at) => typeof decodeMeta(readBytes(source, at, META_END)) === "string",
-  );
-}
-
-/**
  * Reads the page size from meta 0. If that is corrupted, probes each possible offset for meta 1.
  */
 function detectPageSize(source: PageSource): number {

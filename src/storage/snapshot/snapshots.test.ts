@@ -5,9 +5,9 @@ import { SimWorld } from "../../../test/simulation/world.ts";
 import { GeneratorJob, Job } from "../../base/job.ts";
 import { type Logger, silentLogger } from "../../base/log.ts";
 import {
-  checkSnapshots,
   decodeSnapFile,
   encodeSnapFile,
+  findBrokenSnapshots,
   listSnapshots,
   purgeSnapshots,
   readSnapshot,
@@ -181,35 +181,16 @@ describe(".snap files", () => {
     assert.equal(decodeSnapFile(path, intact).index, 5);
   });
 
-  it("fail startup if corrupted and recorded in the WAL, and are renamed otherwise", () => {
+  it("are reported if they are corrupted or empty", () => {
     const fixture = new Fixture();
     fixture.write(5);
     fixture.write(9);
     fixture.disk.flipBit("/s/0000000000000002-0000000000000009.snap", 3000);
-    const recorded = [{ index: 5, term: 2 }];
-    const known = [...recorded, { index: 9, term: 2 }];
-    assert.throws(
-      () => checkSnapshots(fixture.disk, fixture.log, "/s", known),
-      /^SnapError: snapshot file .*-0000000000000009\.snap at byte 9: the checksum .*; move the/,
+    fixture.disk.open("/s/0000000000000002-0000000000000007.snap", { mode: "create" }).close();
+    assert.match(
+      findBrokenSnapshots(fixture.disk, "/s").join("\n"),
+      /^.*09\.snap at byte 9: the checksum .*\n.*07\.snap at byte 0: it is empty$/,
     );
-    checkSnapshots(fixture.disk, fixture.log, "/s", recorded);
-    assert.deepEqual(fixture.disk.list("/s"), [
-      "0000000000000002-0000000000000005.snap",
-      "0000000000000002-0000000000000009.snap.broken",
-    ]);
-    checkSnapshots(fixture.disk, fixture.log, "/s", known);
-  });
-
-  it("are renamed if they are empty, which is logged", () => {
-    const fixture = new Fixture();
-    fixture.write(5);
-    fixture.disk.open("/s/0000000000000002-0000000000000009.snap", { mode: "create" }).close();
-    checkSnapshots(fixture.disk, fixture.log, "/s", []);
-    assert.deepEqual(listSnapshots(fixture.disk, "/s"), ["0000000000000002-0000000000000005.snap"]);
-    assert.deepEqual(fixture.logged, [
-      "failed to read a snap file",
-      "renamed to a broken snap file",
-    ]);
   });
 
   it("are complete or absent after a crash at any call", () => {

@@ -97,39 +97,20 @@ export function readSnapshot(disk: Disk, path: string): LoadedSnapshot {
   }
 }
 
-/**
- * Validates all `.snap` files. If an invalid file has no snapshot record in the WAL, it may come
- * from an interrupted write, so it is renamed to `.broken`.
- * @param recorded the snapshots recorded in the WAL
- * @throws SnapError if the file of a recorded snapshot is corrupted
- */
-export function checkSnapshots(
-  disk: Disk,
-  log: Logger,
-  directory: string,
-  recorded: readonly { readonly index: number; readonly term: number }[],
-): void {
-  for (const name of listSnapshots(disk, directory)) {
-    const path = `${directory}/${name}`;
-    const { index, term } = parseSnapName(name)!;
-    try {
-      readSnapshot(disk, path);
-    } catch (error) {
-      // A file that is older than the first record in `recorded` also counts as recorded, because
-      // its record may have been in a WAL segment that has since been purged.
-      const isRecorded =
-        index < (recorded[0]?.index ?? 0) ||
-        recorded.some((candidate) => candidate.index === index && candidate.term === term);
-      if (isRecorded || !(error instanceof SnapError)) throw error;
-      markBroken(disk, log, path, error);
-    }
-  }
+/** Returns an error for each `.snap` file that is corrupted. A member can start without them. */
+export function findBrokenSnapshots(disk: Disk, directory: string): SnapError[] {
+  return listSnapshots(disk, directory)
+    .map((name) => tryReadSnapshot(disk, `${directory}/${name}`))
+    .filter((result) => result instanceof SnapError);
 }
 
-function markBroken(disk: Disk, log: Logger, path: string, error: SnapError): void {
-  log.warn("failed to read a snap file", { path, error });
-  disk.rename(path, `${path}.broken`);
-  log.warn("renamed to a broken snap file", { path: `${path}.broken` });
+function tryReadSnapshot(disk: Disk, path: string): LoadedSnapshot | SnapError {
+  try {
+    return readSnapshot(disk, path);
+  } catch (error) {
+    if (error instanceof SnapError) return error;
+    throw error;
+  }
 }
 
 export function snapshotDbFileName(index: number): string {
@@ -185,9 +166,6 @@ function isDatabase(name: string): boolean {
 //       data = membership as a v2 store, metadata { conf_state, index, term } } }
 
 const SNAP_NAME = /^([0-9a-f]{16})-([0-9a-f]{16})\.snap$/;
-const REMEDY =
-  "move the file away: etcd 3.7 starts without it, from the WAL and the database; older versions use " +
-  "the previous snapshot";
 
 /** Thrown for a corrupted `.snap` file. */
 export class SnapError extends Error {
@@ -196,7 +174,7 @@ export class SnapError extends Error {
 
   constructor(path: string, offset: number | undefined, what: string) {
     const where = offset === undefined ? path : `${path} at byte ${offset}`;
-    super(`snapshot file ${where}: ${what}; ${REMEDY}`);
+    super(`snapshot file ${where}: ${what}`);
     this.path = path;
   }
 }
@@ -268,13 +246,13 @@ function decode<T>(path: string, what: string, attempt: () => T): T {
 
 /**
  * Returns the dump of the v2 store in the `.snap` file for a raft index, or undefined if there is
- * none. @throws SnapError if the file is corrupted
+ * none or it is corrupted.
  */
 export function readV2Dump(disk: Disk, directory: string, index: number): Uint8Array | undefined {
   const name = listSnapshots(disk, directory).find(
     (candidate) => parseSnapName(candidate)!.index === index,
   );
   if (name === undefined) return undefined;
-  const { data } = readSnapshot(disk, `${directory}/${name}`);
-  return data.length === 0 ? undefined : data;
+  const snapshot = tryReadSnapshot(disk, `${directory}/${name}`);
+  return snapshot instanceof SnapError || snapshot.data.length === 0 ? undefined : snapshot.data;
 }

@@ -69,7 +69,7 @@ export interface WalReadOptions {
  * The largest entry that counts as small for `includeSmallApplied`. The limit is high enough to
  * include conf changes and member attribute updates.
  */
-const MAX_SMALL_ENTRY_BYTES = 4096;
+export const MAX_SMALL_ENTRY_BYTES = 4096;
 
 /**
  * The default for `retainBytes`. Loading everything is not an option, because 10,000 entries can

@@ -1,7 +1,7 @@
 // Replaces a damaged WAL, which cannot be opened or appended to, with one new segment.
 //
 // Renaming that segment into place is the commit point. Its sequence number leaves a gap, and
-// startup ignores everything before a gap. etcd reads all segments, so the old ones are then renamed
+// startup ignores everything before a gap. etcd reads all segments, so the old ones are renamed
 // to `.broken`. They replace any earlier such files, which limits the space that copies can take.
 
 import { STEP_US, type Steps } from "../../base/job.ts";

@@ -28,8 +28,11 @@ import {
 import { RecordType, type WalEntry } from "./record.ts";
 import { hasWal, listSegments, type SegmentName, WalError } from "./segment.ts";
 
-/** How far every startup looks past the end of the log. The whole segment would take 30 ms. */
-const LOOKAHEAD_BYTES = 2 * WINDOW_BYTES;
+/**
+ * How far every startup looks past the end of the log, instead of reading up to 64 MB of zeros.
+ * @fixed because a longer hole goes unnoticed
+ */
+const LOOKAHEAD_BYTES = 2 * 1024 * 1024;
 const MISSING_RECORDS = "records that had been synced are missing (unexpected EOF)";
 
 /** Consecutive entries of one term that can be read in one pass over one segment. */
@@ -55,7 +58,7 @@ export interface WalScan {
   readonly lastIndex: number;
   /** The first hole of each damaged segment. Startup does not read one that `isObsolete`. */
   readonly holes: readonly { readonly error: WalError; readonly isObsolete: boolean }[];
-  /** False if the segment with the newest snapshot's entry is gone. Startup begins to read there. */
+  /** False if the segment with the newest snapshot's entry is gone. Startup reads from there. */
   readonly hasStartSegment: boolean;
   /** False if a hole may have held the latest vote or the last entries. */
   readonly isEndIntact: boolean;
@@ -155,7 +158,7 @@ export function* checkTail(disk: Disk, directory: string, tail: WalTail, lastInd
 
 /**
  * Reports whether another write began after the one that is incomplete at `offset`, which proves
- * that the disk had acknowledged the incomplete one. In etcd too, a hard state that follows an entry
+ * that the disk had acknowledged the incomplete one. In etcd too, a hard state after an entry
  * is the last record before a sync. `lastIndex` is the last entry before `offset`.
  */
 function* hasLaterWrite(reader: SegmentReader, offset: number, lastIndex: number): Steps<boolean> {

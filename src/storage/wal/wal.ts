@@ -28,12 +28,17 @@ import {
   type WalTail,
 } from "./read-log.ts";
 import { RecordEncoder, type WalEntry } from "./record.ts";
+import { checkTail } from "./scan.ts";
 import { SEGMENT_BYTES, type SegmentName, segmentName } from "./segment.ts";
 import { SegmentFiles } from "./segment-files.ts";
 import { findSegment } from "./wal-reader.ts";
 
 /** etcd's threshold for the slow fdatasync warning. */
 const SLOW_SYNC_MS = 1000;
+
+interface OpenOptions extends WalReadOptions {
+  readonly check?: (contents: WalContents) => void;
+}
 
 interface QueuedAppend {
   readonly entries: readonly WalEntry[];
@@ -112,30 +117,30 @@ export class Wal {
   static open(
     options: WalOptions,
     from: WalSnapshot,
-    readOptions?: WalReadOptions,
+    readOptions?: OpenOptions,
   ): { wal: Wal; contents: WalContents } {
     return Job.runSync(Wal.openSteps(options, from, readOptions));
   }
 
-  /** Like `open`, but as a generator that yields between steps, so that other work can run. */
+  /**
+   * Like `open`, but as a generator that yields between steps, so that other work can run. `check`
+   * may reject the contents by throwing, before whatever follows them in the file is discarded.
+   */
   static *openSteps(
     options: WalOptions,
     from: WalSnapshot,
-    readOptions?: WalReadOptions,
+    readOptions?: OpenOptions,
   ): Steps<ReturnType<typeof Wal.open>> {
     const { disk, directory, log } = options;
-    const lock = disk.open(directory, { mode: "read" });
+    const lock = lockWal(disk, directory);
     try {
-      if (!lock.tryLock("exclusive")) {
-        throw new Error(
-          `write-ahead log ${directory}: locked by another process; stop that process first`,
-        );
-      }
       // A killed process may have renamed files without syncing the directory. Make those renames
       // durable before relying on them.
       disk.syncDirectory(directory);
       disk.syncDirectory(dirname(directory));
       const { contents, tail } = yield* readLogSteps(disk, directory, from, readOptions);
+      yield* checkTail(disk, directory, tail, contents.lastIndex);
+      readOptions?.check?.(contents);
       if (tail.torn) repairTail(disk, log, directory, tail);
       for (const name of disk.list(directory)) {
         if (name.endsWith(".tmp")) disk.remove(`${directory}/${name}`);
@@ -466,6 +471,16 @@ export class Wal {
     };
     this.#files.rotate(firstIndex, encodeHeader, (error) => this.#finish(error));
   }
+}
+
+/** Returns the open directory, which holds the lock. @throws Error if another process has it */
+export function lockWal(disk: Disk, directory: string): File {
+  const lock = disk.open(directory, { mode: "read" });
+  if (lock.tryLock("exclusive")) return lock;
+  lock.close();
+  throw new Error(
+    `write-ahead log ${directory}: locked by another process; stop that process first`,
+  );
 }
 
 /** Startup ignores a snapshot record that is beyond the commit index. */

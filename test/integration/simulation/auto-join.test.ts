@@ -272,7 +272,7 @@ test("a learner that an operator has added is not promoted", () => {
 test("a member that has lost only its WAL does not count as empty", () => {
   const [, m1] = bootstrapped(1);
   m1.wipe([memberPaths(m1.options).wal]);
-  assert.throws(() => m1.start(), /there is a database at .*, but no write-ahead log/);
+  assert.throws(() => m1.start(), /but there is no write-ahead log.*etcdutl recover/);
 });
 
 test("an identity file that predates a startup without --auto-join does not hide a database", () => {
@@ -286,7 +286,7 @@ test("an identity file that predates a startup without --auto-join does not hide
   assertHeals(cluster);
   m1.wipe([memberPaths(options).wal]);
   m1.options = options;
-  assert.throws(() => m1.start(), /there is a database at .*, but no write-ahead log/);
+  assert.throws(() => m1.start(), /but there is no write-ahead log.*etcdutl recover/);
 });
 
 test("a sole founder that was removed and wiped does not bootstrap a second cluster", () => {

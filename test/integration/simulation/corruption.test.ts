@@ -18,7 +18,13 @@ import { verifyJob } from "../../../src/storage/verify.ts";
 import { Errors } from "../../../src/wire/errors.ts";
 import type { HttpRequest } from "../../../src/wire/rpc.ts";
 import { hashOf } from "../../model/hash-of.ts";
-import { DATABASE, flipBitIn, readFile, zeroPagesWith } from "../../simulation/corruption.ts";
+import {
+  DATABASE,
+  flipBitIn,
+  preventRebuild,
+  readFile,
+  zeroPagesWith,
+} from "../../simulation/corruption.ts";
 import { backupOf, restoreMember, runForceNewCluster } from "../../simulation/restoring.ts";
 import type { SimDisk } from "../../simulation/sim-disk.ts";
 import { TestCluster } from "../../simulation/test-cluster.ts";
@@ -183,6 +189,7 @@ function withQuarantined(): { cluster: TestCluster; node: number; allowRepair: (
   const allowRepair = (): void => {
     for (const backend of backends) Reflect.deleteProperty(backend, "openSnapshot");
   };
+  preventRebuild(cluster, node);
   return { cluster, node, allowRepair };
 }
 
@@ -301,7 +308,8 @@ test("without a .snap file or a readable membership, --initial-cluster locates t
   cluster.stop(node);
   removeSnapFiles(diskOf(cluster, node));
   zeroPagesWith(diskOf(cluster, node), "members_removed");
-  assert.throws(() => cluster.start(node, { initialCluster: new Map() }), /replace this one/);
+  preventRebuild(cluster, node);
+  assert.throws(() => cluster.start(node, { initialCluster: new Map() }), /member replace/);
   cluster.kill(node);
   cluster.start(node);
   assertRepaired(cluster, node);
@@ -420,23 +428,31 @@ test("a quarantined member is live, but neither ready nor healthy", async () => 
   assert.deepEqual(await Promise.all(statuses), [200, 503, 503]);
 });
 
-test("a corrupted single member stays quarantined and reports the remedy", () => {
+test("a single member reports the remedy while it cannot rebuild, and tries again", () => {
   const cluster = filledCluster(1);
   cluster.stop(1);
+  diskOf(cluster, 1).availableBytes = 10 << 20;
   flipBitIn(diskOf(cluster, 1), VALUE_TO_CORRUPT, 1001);
   cluster.start(1);
   assert.ok(cluster.until(() => (cluster.member(1).repair?.lastError ?? "") !== ""));
-  assert.match(cluster.member(1).repair!.lastError, /no other members.*restore the newest backup/);
+  assert.match(
+    cluster.member(1).repair!.lastError,
+    /no other members.*disk space.*etcdutl recover/,
+  );
   assert.equal(cluster.leader, undefined);
+  diskOf(cluster, 1).availableBytes = Infinity;
+  cluster.world.runFor(300_000);
+  assertRepaired(cluster, 1);
 });
 
-test("a single member does not start on a corrupted database, and leaves the file alone", () => {
+test("a single member that cannot rebuild its database does not start, and leaves the file alone", () => {
   const cluster = filledCluster(1);
   const disk = diskOf(cluster, 1);
   cluster.stop(1);
   flipBitIn(disk, "LEASE_ID", 7);
   const before = readFile(disk);
-  assert.throws(() => cluster.start(1), /checksum mismatch in leases.*restore the newest backup/);
+  preventRebuild(cluster, 1);
+  assert.throws(() => cluster.start(1), /checksum mismatch in leases.*etcdutl recover/);
   assert.deepEqual(readFile(disk), before);
 });
 

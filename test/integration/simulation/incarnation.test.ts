@@ -79,7 +79,7 @@ test("a restored member with a corrupted record does not start without its guard
   const { disk } = cluster.world.machine(1n);
   const path = "/data/member/quorate-incarnation";
   disk.flipBit(path, 0);
-  assert.throws(() => cluster.start(1), /quorate-incarnation: .*delete the file.*replace this one/);
+  assert.throws(() => cluster.start(1), /quorate-incarnation: .*delete the file/);
   cluster.kill(1);
   // The remedy, while the old member stays down.
   disk.remove(path);

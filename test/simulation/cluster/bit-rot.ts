@@ -37,8 +37,7 @@ export function flipSomeBit(node: SimNode, random: SimRandom, cluster: SimCluste
     const detail = `bit ${bit} of ${path} of m${node.number}: ${(error as Error).message}`;
     throw new Violation("WAL corruption is detected", detail);
   }
-  // `logOf` does not read .snap files, so corruption there would only be detected at startup.
-  return path.startsWith(WAL);
+  return true;
 }
 
 /**

@@ -122,7 +122,7 @@ export class ArchiveFeature implements Feature {
   }
 
   depsFor(_: SimNode, io: Io): Partial<HostDeps> {
-    return { backupStore: this.bucket.storeFor(io) };
+    return { backupStore: this.bucket.storeFor(io), openBackups: async () => this.bucket };
   }
 
   opened(node: SimNode): void {

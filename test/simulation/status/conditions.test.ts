@@ -19,7 +19,7 @@ import {
 } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import { ClientInfo } from "../../../src/wire/rpc.ts";
-import { diverge, flipBitIn } from "../corruption.ts";
+import { diverge, flipBitIn, preventRebuild } from "../corruption.ts";
 import { DAY_MS, MINUTE_MS } from "../features/status.ts";
 import { backupOf, restoreMember, runForceNewCluster } from "../restoring.ts";
 import { dropMessages, restartAsEtcd } from "../roles.ts";
@@ -502,10 +502,13 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     },
   },
   "quarantined-alone": {
-    description: "The only member has found a flipped bit in its database.",
+    description: "The only member has found a flipped bit in its database, and cannot rebuild it.",
     status: "CRITICAL",
     size: 1,
-    inject: (cluster) => corrupt(cluster, 1),
+    inject: (cluster) => {
+      preventRebuild(cluster, 1);
+      corrupt(cluster, 1);
+    },
   },
   repaired: {
     description: "m2 found a flipped bit in its database, repaired itself, and was restarted.",

@@ -1,0 +1,77 @@
+// A member that may have lost votes or entries joins again under a new ID. What is left of its data
+// may still be the best copy, so it stays in place until the cluster can do without it.
+// Meanwhile the member does not count as empty, so no second cluster can form.
+
+import type { Logger } from "../../base/log.ts";
+import type { Io, RequestNetwork } from "../../io/io.ts";
+import { all, attempt, sleep, type Task } from "../../io/task.ts";
+import { idText, type MemberRecord } from "../../state/members.ts";
+import type { MemberOptions } from "../options.ts";
+import { textResponse } from "../peer-http.ts";
+import { EvictedData } from "./evicted-data.ts";
+import { JoinChannel, JoinRejection, JoinStatus } from "./protocol.ts";
+
+const RETRY_MS = 500;
+const LOG_INTERVAL_MS = 10_000;
+
+interface DamagedMemberDeps {
+  readonly io: Pick<Io, "clock" | "disk"> & { readonly network: RequestNetwork };
+  readonly log: Logger;
+  readonly options: MemberOptions;
+  readonly onWaiting?: (reason: string | undefined) => void;
+}
+
+interface DamagedMember {
+  readonly memberId: bigint;
+  /** Undefined if it was lost with the WAL. */
+  readonly clusterId: bigint | undefined;
+  readonly members: readonly Pick<MemberRecord, "id" | "peerUrls">[];
+  /** What to tell the operator while no quorum responds. */
+  readonly waitReason: string;
+}
+
+/**
+ * Waits until a quorum has usable data without this member, and marks its data to be set aside.
+ * @throws Error if an operator has removed the member, or the disk is full or failing
+ */
+export function* markOnceReplaceable(deps: DamagedMemberDeps, self: DamagedMember): Task {
+  const { io, log, options, onWaiting } = deps;
+  const channel = new JoinChannel(io.network, options.autoJoin?.secret);
+  const lists = [
+    ...self.members.filter(({ id }) => id !== self.memberId).map(({ peerUrls }) => peerUrls),
+    ...[...options.initialCluster]
+      .filter(([name]) => name !== options.name)
+      .map(([, urls]) => urls),
+  ].filter((urls) => urls.length > 0);
+  const peers = [...new Map(lists.map((urls) => [urls.join(), urls])).values()];
+  io.network.serveRequests((_, respond) => respond(textResponse(503, "its data is damaged")));
+  // After a power cut, the peers need a moment to elect a leader.
+  for (let nextLogMs = io.clock.monotonicMs() + LOG_INTERVAL_MS; ; ) {
+    const results = yield* all(peers.map((urls) => attempt(confirm(channel, urls, self))));
+    const statuses = results.map((result) => (result instanceof JoinRejection ? result.status : 0));
+    if (results.includes(true) || statuses.includes(JoinStatus.Evicted)) break;
+    if (statuses.includes(JoinStatus.Removed)) {
+      throw new Error("the member has been permanently removed from the cluster");
+    }
+    onWaiting?.(self.waitReason);
+    if (io.clock.monotonicMs() >= nextLogMs) {
+      nextLogMs = io.clock.monotonicMs() + LOG_INTERVAL_MS;
+      const errors = results.flatMap((result) => (result instanceof Error ? result.message : []));
+      log.warn("waiting to rejoin the cluster", { reason: self.waitReason, errors });
+    }
+    yield* sleep(io.clock, RETRY_MS);
+  }
+  new EvictedData(io.disk, options).mark(self.memberId);
+}
+
+/** Reports whether the peer's cluster lists this member. @throws unless it can do without it */
+function* confirm(
+  channel: JoinChannel,
+  urls: readonly string[],
+  self: DamagedMember,
+): Task<boolean> {
+  const clusterId = self.clusterId ?? (yield* channel.send(urls, { action: "probe" })).clusterId;
+  const query = { cluster: idText(clusterId), member: idText(self.memberId), damaged: "true" };
+  const { members } = yield* channel.send(urls, { action: "standing", query });
+  return members.some(({ id }) => id === self.memberId);
+}

@@ -1,0 +1,123 @@
+// The repairs that a member makes without its peers. Each one prepares a temporary file and takes
+// effect with a rename, so it can be interrupted at any point. The damaged files are kept.
+
+import { assert } from "../../base/assert.ts";
+import type { Logger } from "../../base/log.ts";
+import { removeQuietly } from "../../io/io.ts";
+import { attempt, finish, runInSlices, type Task } from "../../io/task.ts";
+import type { DataDir } from "../../storage/data-dir.ts";
+import { Records } from "../../storage/local-record-table.ts";
+import { replaceWal } from "../../storage/wal/replace.ts";
+import { readEntries } from "../../storage/wal/scan.ts";
+import { NO_CONF_STATE } from "../backup/replayer.ts";
+import { type MemberOptions, minLeaseTtlSeconds } from "../options.ts";
+import type { Inspection } from "./inspection.ts";
+import { type Base, describeBase, type RebuildDeps, rebuildDatabase } from "./rebuild.ts";
+
+/** A disk that corrupts more rebuilt databases than this needs an operator. */
+const REBUILDS_PER_HOUR = 3;
+const HOUR_MS = 3_600_000;
+const PROGRESS_LOG_INTERVAL_MS = 5000;
+
+export interface SelfRepairDeps
+  extends Pick<RebuildDeps, "disk" | "clock" | "random" | "openBackups"> {
+  readonly log: Logger;
+  readonly options: MemberOptions;
+  readonly dataDir: DataDir;
+}
+
+interface RebuildGoal {
+  /** They are tried in this order. */
+  readonly bases: readonly Base[];
+  /** A committed index that is not before the WAL's newest snapshot. */
+  readonly index: number;
+  /** Called just before the result becomes the database. The directory must then be quarantined. */
+  readonly beforeInstall: (base: Base) => void;
+}
+
+/**
+ * Replaces the database with a rebuilt one, and returns the base that it has used.
+ * @throws Error with the reason why each base has failed
+ */
+export function* rebuildInPlace(
+  deps: SelfRepairDeps,
+  inspection: Inspection,
+  { bases, index, beforeInstall }: RebuildGoal,
+): Task<Base> {
+  const { disk, clock, log, options, dataDir } = deps;
+  if (bases.length === 0)
+    throw new Error("the WAL does not reach back to an intact state or backup");
+  const recent = (dataDir.records.read(Records.rebuilds) ?? []).filter(
+    (unixMs) => Math.abs(clock.wallMs() - unixMs) < HOUR_MS,
+  );
+  if (recent.length >= REBUILDS_PER_HOUR) {
+    throw new Error(`it was rebuilt ${recent.length} times in the last hour, so check the disk`);
+  }
+  let loggedAtMs = clock.monotonicMs();
+  const rebuildDeps: RebuildDeps = {
+    ...deps,
+    settings: { maxLearners: options.maxLearners, minLeaseTtl: minLeaseTtlSeconds(options) },
+    onReplayed(replayed) {
+      if (clock.monotonicMs() - loggedAtMs < PROGRESS_LOG_INTERVAL_MS) return;
+      loggedAtMs = clock.monotonicMs();
+      log.info("replaying the WAL", { index: replayed, "last-index": index });
+    },
+  };
+  // Startup removes the files with this prefix.
+  const path = `${dataDir.snapDirectory}/tmp-rebuilt.db`;
+  const failures: string[] = [];
+  try {
+    for (const base of bases) {
+      const name = describeBase(base);
+      log.info("rebuilding the database", { base: name });
+      const result = yield* attempt(
+        rebuildDatabase(rebuildDeps, inspection, { base, lastIndex: index, path }),
+      );
+      if (result instanceof Error) failures.push(`${name}: ${result.message}`);
+      else if (result.index < index)
+        failures.push(`${name}: the WAL lacks entry ${result.index + 1}`);
+      else {
+        dataDir.records.write(Records.rebuilds, [...recent, Math.round(clock.wallMs())]);
+        beforeInstall(base);
+        dataDir.useDatabase(path);
+        log.warn("rebuilt the database from the WAL", {
+          base: name,
+          "applied-index": result.index,
+          ...(result.matchesChecksum && { "matches-stored-checksum": true }),
+        });
+        return base;
+      }
+    }
+  } finally {
+    removeQuietly(disk, path);
+  }
+  throw new Error(failures.join("; "));
+}
+
+/** Carries out the plan "trim-wal", which is a log snapshot at the applied index. */
+export function* trimWal(
+  { disk, clock, dataDir }: SelfRepairDeps,
+  { wal, database }: Inspection,
+): Task {
+  const { appliedIndex: index, term, membership } = database.commits[0]!;
+  const { metadata, hardState, lastIndex } = wal;
+  assert(index !== undefined && membership !== undefined, "a verified database is unreadable");
+  assert(metadata !== undefined && hardState !== undefined, "the WAL's end is not intact");
+  // A killed process may have left the commit only in the page cache.
+  const file = disk.open(database.path, { mode: "write" });
+  try {
+    file.syncBlocking();
+  } finally {
+    file.close();
+  }
+  const idsOf = (isLearner: boolean): bigint[] =>
+    membership.members.filter((member) => member.isLearner === isLearner).map(({ id }) => id);
+  const confState = { ...NO_CONF_STATE, voters: idsOf(false), learners: idsOf(true) };
+  const snapshot = { index, term, confState };
+  yield* finish((done) => dataDir.saveSnapshot(snapshot, membership, done));
+  // The WAL will no longer reach back to the last backup, so have the member take a new one.
+  dataDir.records.reset("database");
+  const entries = readEntries(disk, wal, { after: index, last: lastIndex });
+  const log = { metadata, hardState, snapshot, entries };
+  yield* runInSlices(clock, replaceWal(disk, dataDir.walDirectory, log));
+}

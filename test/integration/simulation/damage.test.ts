@@ -1,0 +1,334 @@
+// Damages the files of stopped members in the ways that users report after power cuts, and checks
+// which of them need an operator. test/simulation/damage/ combines the same faults at random.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { setImmediate } from "node:timers/promises";
+import type { MemberOptions } from "../../../src/server/options.ts";
+import { DATABASE } from "../../simulation/corruption.ts";
+import {
+  FAULTS,
+  type FaultName,
+  type Image,
+  imageOf,
+  segmentsOf,
+  writeImage,
+} from "../../simulation/damage/faults.ts";
+import { CONTINUOUS_BACKUP } from "../../simulation/features/archive.ts";
+import { Rule } from "../../simulation/features/auto-join.ts";
+import {
+  backupOf,
+  restoreMember,
+  runForceNewCluster,
+  runRecover,
+} from "../../simulation/restoring.ts";
+import { PowerLoss } from "../../simulation/sim-disk.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
+import { scaled } from "../../support/scale.ts";
+
+const KEY_COUNT = 90;
+const valueAt = (n: number): string => `<value ${n}>`.padEnd(900, "x");
+const SMALL = { snapshotCount: 30, walSegmentBytes: 131_072 };
+/** The WAL keeps only the segment with the last third of the writes. */
+const PURGED = { walSegmentBytes: 50_000, maxWals: 1, snapshotCount: 20 };
+
+/** A cluster that has lost power after some writes. */
+class Outage {
+  readonly cluster: TestCluster;
+  /** Why members have exited, by number. */
+  readonly errors = new Map<number, string>();
+  /** Member 1's files after the first few writes. */
+  #early: Image | undefined;
+
+  constructor(
+    config: ConstructorParameters<typeof TestCluster>[0],
+    prepare?: (cluster: TestCluster) => void,
+  ) {
+    const cluster = new TestCluster({ ...config, options: { ...SMALL, ...config.options } });
+    this.cluster = cluster;
+    prepare?.(cluster);
+    cluster.startAll();
+    assert.ok(cluster.awaitReady());
+    for (let n = 0; n < KEY_COUNT; n++) {
+      cluster.put(cluster.leader!, `k${n}`, valueAt(n));
+      assert.ok(cluster.awaitResponses());
+      if (n % 10 === 0) cluster.world.runFor(config.archive ? 6000 : 200);
+      if (n === 10) this.#early = imageOf(cluster.diskOf(1));
+    }
+    // The WAL is purged every 30 s.
+    cluster.world.runFor(config.options?.maxWals === 1 ? 61_000 : 500);
+    for (const { number } of cluster.nodes) cluster.crash(number);
+    cluster.onFatal = (at, error) => {
+      if (error instanceof PowerLoss) return;
+      this.errors.set(at, error.message);
+      cluster.kill(at);
+    };
+  }
+
+  /** Aims a fault at the value of one key. */
+  damage(name: FaultName, n = 5, at = 1): void {
+    const disk = this.cluster.diskOf(at);
+    const image = imageOf(disk);
+    const marker = `<value ${n}>`;
+    const aim = (paths: readonly string[]): [Buffer, number] => {
+      const bytes = paths.map((path) => image.get(path)!).findLast((one) => one.includes(marker))!;
+      return [bytes, bytes.lastIndexOf(marker) + 1];
+    };
+    // Free pages may have copies of the value.
+    do FAULTS[name]({ image, aim, history: [this.#early!], random: disk.random });
+    while (/db-(bit|page)/.test(name) && image.get(DATABASE)!.includes(marker));
+    writeImage(disk, image);
+  }
+
+  launch(options?: Partial<MemberOptions>): void {
+    this.errors.clear();
+    for (const { number } of this.cluster.nodes.filter(({ isRunning }) => !isRunning)) {
+      try {
+        this.cluster.launch(number, options);
+      } catch (error) {
+        this.cluster.onFatal(number, error as Error);
+      }
+    }
+  }
+
+  /** Starts the members. Returns "serves" once all have every key, and otherwise m1's reason. */
+  async start(options?: Partial<MemberOptions>): Promise<string> {
+    const { cluster } = this;
+    this.launch(options);
+    for (let ms = 0; ms < 30_000 && !this.errors.has(1); ms += 100) {
+      cluster.world.runFor(100);
+      // A backup is fetched with promises and decompressed in real time.
+      while (this.#isFetching) {
+        await setImmediate();
+        cluster.world.runFor(0.1);
+      }
+      if (!cluster.nodes.every(({ isReady, member }) => isReady && !member!.status.isQuarantined))
+        continue;
+      for (const member of cluster.running) {
+        for (let n = 0; n < KEY_COUNT; n++) assert.equal(cluster.read(member, `k${n}`), valueAt(n));
+      }
+      return "serves";
+    }
+    return (
+      this.errors.get(1) ?? cluster.node(1).waitReason ?? `${cluster.member(1).repair?.lastError}`
+    );
+  }
+
+  get #isFetching(): boolean {
+    const disk = this.cluster.diskOf(1);
+    const snap = "/data/member/snap";
+    return disk.exists(snap) && disk.list(snap).some((name) => disk.isDirectory(`${snap}/${name}`));
+  }
+
+  get repairs(): string {
+    const events = this.cluster.member(1).events.list();
+    return events.flatMap(({ kind, text }) => (kind === "repair" ? text : [])).join("\n");
+  }
+}
+
+const ROWS: readonly (readonly [FaultName, number])[] = [
+  ["wal-bit", 68],
+  ["wal-bit", 87],
+  ["wal-hole", 70],
+  ["wal-tail-lost", 85],
+  ["wal-empty", 0],
+  ["snap-empty", 0],
+  ["db-missing", 0],
+  ["db-empty", 0],
+  ["db-truncated", 5],
+  ["db-page-zeroed", 5],
+  ["db-bit", 5],
+  ["db-old", 0],
+];
+const FULL_BACKUPS = { ...CONTINUOUS_BACKUP, isContinuous: false, intervalMs: 20_000 };
+const VARIANTS = {
+  "one member": { size: 1 },
+  "three members": { size: 3, autoJoin: true },
+  "purged WAL": { size: 1, options: PURGED },
+  "purged WAL, full backups": {
+    size: 1,
+    archive: true,
+    options: { ...PURGED, backup: FULL_BACKUPS },
+  },
+  "purged WAL, continuous backup": { size: 1, archive: true, options: PURGED },
+};
+
+for (const [variant, config] of Object.entries(VARIANTS)) {
+  for (const [name, n] of ROWS) {
+    // Backups make a difference only for the database.
+    if ("archive" in config && !name.startsWith("db-")) continue;
+    test(`${variant}: ${name} ${n || ""}`, async () => {
+      const outage = new Outage(config);
+      const disk = outage.cluster.diskOf(1);
+      assert.equal(/0{16}-/.test(segmentsOf(imageOf(disk))[0]!), !variant.startsWith("purged"));
+      outage.damage(name, n);
+      const damaged = imageOf(disk);
+      const result = await outage.start();
+      const hasLostEnd = name === "wal-tail-lost" || name === "wal-empty";
+      const hasNoBase = variant === "purged WAL" && name.startsWith("db-");
+      if (hasNoBase || (hasLostEnd && config.size === 1)) {
+        assert.match(result, /; run "etcdutl recover --data-dir \/data"/);
+        if (name !== "db-empty") assert.deepEqual(imageOf(disk), damaged);
+        if (hasNoBase) return;
+        await runRecover(outage.cluster, 1);
+        assert.equal(await outage.start(), "serves");
+        return;
+      }
+      assert.equal(result, "serves");
+      assert.match(outage.repairs, /^Repaired: .*$/);
+      assert.equal(/new ID/.test(outage.repairs), hasLostEnd);
+      assert.match([...disk.contentsOf("/data").keys()].join(), /\.broken|\.corrupted|\.evicted/);
+      outage.cluster.stop(1);
+      assert.equal(await outage.start(), "serves");
+    });
+  }
+}
+
+test("with --auto-repair=false, damaged files stay as they are", async () => {
+  const outage = new Outage({ size: 3, autoJoin: true });
+  const disk = outage.cluster.diskOf(1);
+  const intact = imageOf(disk);
+  for (const [name, n] of ROWS.filter(([name]) => name !== "snap-empty" && name !== "db-empty")) {
+    writeImage(disk, intact);
+    outage.damage(name, n);
+    const damaged = imageOf(disk);
+    assert.match(await outage.start({ autoRepair: false }), /with --auto-repair|member replace/);
+    assert.deepEqual(imageOf(disk), damaged, name);
+  }
+});
+
+test("a lost last commit is rebuilt from the previous one", async () => {
+  const outage = new Outage({ size: 1, options: PURGED });
+  outage.damage("db-bit", 89);
+  assert.equal(await outage.start(), "serves");
+  assert.match(outage.repairs, /from its previous commit/);
+});
+
+test("members that are all quarantined rebuild their databases", async () => {
+  const outage = new Outage({ size: 3 });
+  for (const at of [1, 2, 3]) outage.damage("db-bit", 5, at);
+  assert.equal(await outage.start(), "serves");
+});
+
+test("a hole in unapplied entries is not taken for a torn write", async () => {
+  const outage = new Outage({ size: 1, options: { snapshotCount: 1000 } });
+  outage.damage("db-old");
+  outage.damage("wal-hole", 70);
+  assert.match(await outage.start(), /had been synced are missing.*etcdutl recover/);
+});
+
+test("a corrupted database still proves that the WAL has lost its end", async () => {
+  const outage = new Outage({ size: 1 });
+  outage.damage("db-bit");
+  outage.damage("wal-tail-lost", 85);
+  assert.match(await outage.start(), /etcdutl recover/);
+  outage.cluster.diskOf(1).rename(DATABASE, `${DATABASE}.corrupted`);
+  assert.match(await outage.start(), /etcdutl recover/);
+});
+
+test("a restored member is not rebuilt from an empty store", async () => {
+  const outage = new Outage({ size: 1 }, (cluster) => {
+    restoreMember(cluster.world, cluster.node(1).machine, backupOf(20), cluster.optionsOf(1));
+  });
+  outage.damage("db-missing");
+  assert.match(await outage.start(), /failed to find database snapshot file.*etcdutl recover/);
+});
+
+test("the backups of an earlier cluster with the same IDs are no base", async () => {
+  const config = VARIANTS["purged WAL, continuous backup"];
+  const [earlier, outage] = [new Outage({ ...config, seed: 2 }), new Outage(config)];
+  const { files } = outage.cluster.archive.bucket;
+  files.clear();
+  for (const [path, bytes] of earlier.cluster.archive.bucket.files) files.set(path, bytes);
+  outage.damage("db-missing");
+  assert.match(await outage.start(), /no backup of this history.*etcdutl recover/);
+});
+
+test("--force-new-cluster does not change the WAL of a member without a database", async () => {
+  const outage = new Outage({ size: 3 });
+  outage.damage("db-missing");
+  await assert.rejects(runForceNewCluster(outage.cluster, 1), /older than the log/);
+  outage.cluster.kill(1);
+  assert.equal(await outage.start(), "serves");
+});
+
+test("an empty data directory beside a WAL is taken for a missing mount", async () => {
+  const outage = new Outage({ size: 1, options: { walDir: "/wal" } });
+  outage.cluster.diskOf(1).remove("/data");
+  for (const _ of [1, 2]) assert.match(await outage.start(), /mount the volume that holds \/data/);
+});
+
+test("rebuilds stop if the disk is full or keeps corrupting the database", async () => {
+  const outage = new Outage({ size: 1 });
+  const disk = outage.cluster.diskOf(1);
+  outage.damage("db-bit");
+  disk.availableBytes = 1000;
+  assert.match(await outage.start(), /not enough disk space for the rebuild/);
+  disk.availableBytes = Infinity;
+  for (const _ of [1, 2, 3]) {
+    assert.equal(await outage.start(), "serves");
+    outage.cluster.stop(1);
+    outage.damage("db-bit");
+  }
+  assert.match(await outage.start(), /rebuilt 3 times in the last hour/);
+  assert.equal(disk.list("/data/member/snap").filter((name) => name.includes("db")).length, 2);
+});
+
+for (const name of ["wal-hole", "db-bit"] as const) {
+  test(`the repair of ${name} survives a power loss at any file operation`, async () => {
+    const outage = new Outage({ size: 1 });
+    const { cluster } = outage;
+    const disk = cluster.diskOf(1);
+    outage.damage(name, 40);
+    for (let call = 1, isInterrupted = true; isInterrupted; call += scaled(5, 1)) {
+      const damaged = disk.image();
+      cluster.checks.beginHistory();
+      disk.losePowerAt(call);
+      try {
+        outage.launch();
+        cluster.until(() => disk.hasLostPower || cluster.node(1).isUp || outage.errors.size > 0);
+      } catch (error) {
+        if (!(error instanceof PowerLoss)) throw error;
+      }
+      isInterrupted = !cluster.node(1).isUp;
+      assert.ok(isInterrupted || call > 50);
+      cluster.crash(1);
+      assert.equal(await outage.start(), "serves", `call ${call}`);
+      cluster.crash(1);
+      disk.mount(damaged);
+    }
+  });
+}
+
+test("without a quorum, damaged members keep their data in place", async () => {
+  const outage = new Outage({ size: 3, autoJoin: true });
+  for (const at of [1, 2]) outage.damage("wal-tail-lost", 85, at);
+  assert.match(await outage.start(), /no quorum.*etcdutl recover/);
+  assert.deepEqual(outage.cluster.diskOf(1).list("/data"), ["member"]);
+});
+
+for (const autoJoin of [true, false]) {
+  test(`a reverted follower never votes under its old ID (auto-join: ${autoJoin})`, async () => {
+    const outage = new Outage({ size: 3, autoJoin });
+    const { cluster } = outage;
+    cluster.checks.allow(Rule.NoRemoval, "m1 has lost entries");
+    await outage.start();
+    cluster.elect(2);
+    cluster.world.runFor(500);
+    const { id } = cluster.member(1);
+    const image = cluster.diskOf(1).image();
+    cluster.writeFor(1000, cluster.member(2));
+    cluster.crash(1);
+    cluster.diskOf(1).mount(image);
+    const result = await outage.start();
+    if (autoJoin) {
+      assert.ok(result === "serves" && cluster.autoJoin.awaitHealed());
+      assert.notEqual(cluster.member(1).id, id);
+      return;
+    }
+    const expected = new RegExp(`tocommit.*"etcdctl member replace ${id.toString(16)}"`);
+    assert.match(result, expected);
+    cluster.elect(3);
+    assert.match(await outage.start(), expected);
+  });
+}
