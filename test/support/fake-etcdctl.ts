@@ -2,7 +2,7 @@
 
 import { bytesOf, byteText } from "../../src/cli/byte-text.ts";
 import { type ClientOptions, dial } from "../../src/client/rpc/dial.ts";
-import { type Console, type OutputChunk, toBytes } from "../../src/cmd/common/console.ts";
+import { type Console, type OutputChunk, toBytes, toWrites } from "../../src/cmd/common/console.ts";
 import { commandTree } from "../../src/cmd/etcdctl/root.ts";
 import { runEtcdctl } from "../../src/cmd/etcdctl/run.ts";
 import type { CtlDeps } from "../../src/cmd/etcdctl/session/ctl-session.ts";
@@ -34,6 +34,7 @@ export interface RunResult {
   readonly code: number;
   readonly out: string;
   readonly outBytes: Buffer;
+  readonly writes: readonly Uint8Array[];
   readonly err: string;
   readonly calls: readonly FakeCall[];
   readonly options: readonly ClientOptions[];
@@ -81,6 +82,7 @@ export async function run(words: readonly string[], setup: FakeSetup = {}): Prom
     code,
     out: outBytes.toString(),
     outBytes,
+    writes: console.writes,
     err: console.errors,
     calls: connections.flatMap((one) => one.calls),
     options,
@@ -98,7 +100,7 @@ export function plainErrors({ err }: RunResult): string {
 
 /** Captures a command's output, and supplies `input` as its stdin. */
 export class MemoryConsole implements Console {
-  readonly #parts: Buffer[] = [];
+  readonly writes: Uint8Array[] = [];
   errors = "";
   #input: Buffer;
   isInputTerminal = false;
@@ -111,12 +113,11 @@ export class MemoryConsole implements Console {
   }
 
   get output(): Buffer {
-    return Buffer.concat(this.#parts);
+    return Buffer.concat(this.writes);
   }
 
-  out(output: OutputChunk | readonly OutputChunk[]): void {
-    // Copy the bytes, because the command may reuse its buffer.
-    this.#parts.push(Buffer.from(toBytes(output)));
+  out(output: OutputChunk): void {
+    for (const bytes of toWrites(output)) this.writes.push(bytes);
   }
 
   async outAsync(output: readonly OutputChunk[]): Promise<void> {

@@ -2,6 +2,11 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { run } from "../../../test/support/fake-etcdctl.ts";
 import { encodeActivityResponse } from "../../wire/generated/messages/quorate.ts";
+import {
+  encodeDeleteRangeResponse,
+  encodeRangeResponse,
+} from "../../wire/generated/messages/rpc-kv.ts";
+import { encodeTxnResponse } from "../../wire/generated/messages/rpc-txn.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { CARRIAGE_RETURN, ESCAPE, type OutputChunk, toBytes } from "./console.ts";
 
@@ -36,4 +41,23 @@ test("user agents, certificate names and server errors cannot control the termin
   };
   const { err } = await run(["put", "a", "b"], { respond: fail });
   assert.ok(err.includes(ESCAPED) && !err.includes("\x1b"), err);
+});
+
+test("a response with many keys never becomes one string, which V8 would limit", async () => {
+  const kvs = new Array(200).fill({ key: Buffer.from("k"), value: Buffer.alloc(1000, "v") });
+  const responses = {
+    "get k": encodeRangeResponse({ kvs }),
+    "del k": encodeDeleteRangeResponse({ prevKvs: kvs }),
+    txn: encodeTxnResponse({ responses: [{ responseRange: { kvs } }] }),
+  };
+  for (const [command, response] of Object.entries(responses)) {
+    for (const format of ["--hex", "-w json", "-w fields"]) {
+      const line = `${command} ${format}`;
+      const { out, writes } = await run(line.split(" "), {
+        respond: () => response,
+        stdin: "\n\n\n",
+      });
+      assert.ok(out.length > 200_000 && writes.every(({ length }) => length < 100_000), line);
+    }
+  }
 });

@@ -7,8 +7,10 @@ import { bytesOf, byteText } from "../../cli/byte-text.ts";
 /**
  * A chunk of command output. Control characters in strings are escaped, because strings may include
  * user agents, certificate names or key prefixes chosen by another client. Bytes are written as is.
+ *
+ * Output that grows with the data must be a generator, because V8 limits a string to 512 MiB.
  */
-export type OutputChunk = string | Uint8Array;
+export type OutputChunk = string | Uint8Array | Iterable<OutputChunk>;
 
 // Placeholders for the control characters that we emit on purpose. They are lone surrogates, which
 // UTF-8 decoding never produces, so text from a server cannot contain them.
@@ -31,7 +33,7 @@ function escapeControls(text: string): string {
 }
 
 export interface Console {
-  out(output: OutputChunk | readonly OutputChunk[]): void;
+  out(output: OutputChunk): void;
   /** Like `out`, but a full pipe does not block the event loop. Calls are written in order. */
   outAsync(output: readonly OutputChunk[]): Promise<void>;
   err(text: string): void;
@@ -49,6 +51,9 @@ const RETRY_MS = 2;
 
 /** How many bytes to read from standard input at a time. */
 const READ_BYTES = 64 << 10;
+
+/** Output is written whenever about this much has been formatted. */
+const WRITE_BYTES = 64 << 10;
 
 /** The exit code for a broken pipe: 128 + SIGPIPE. */
 const BROKEN_PIPE_EXIT_CODE = 141;
@@ -83,10 +88,35 @@ async function writeAllAsync(descriptor: number, bytes: Uint8Array): Promise<voi
   }
 }
 
-export function toBytes(output: OutputChunk | readonly OutputChunk[]): Uint8Array {
+export function toBytes(output: OutputChunk): Uint8Array {
   if (typeof output === "string") return bytesOf(escapeControls(output));
   if (output instanceof Uint8Array) return output;
-  return Buffer.concat(output.map(toBytes));
+  return Buffer.concat(Array.from(output, toBytes));
+}
+
+/** Encodes the output incrementally, as buffers that are each worth a system call. */
+export function* toWrites(output: OutputChunk): Generator<Uint8Array> {
+  let batch: (string | Uint8Array)[] = [];
+  let length = 0;
+  for (const chunk of flatten([output])) {
+    const last = batch.at(-1);
+    // One long string is much faster to encode than many short ones.
+    if (typeof chunk === "string" && typeof last === "string")
+      batch[batch.length - 1] = last + chunk;
+    else batch.push(chunk);
+    length += chunk.length;
+    if (length < WRITE_BYTES) continue;
+    yield toBytes(batch);
+    [batch, length] = [[], 0];
+  }
+  yield toBytes(batch);
+}
+
+function* flatten(chunks: Iterable<OutputChunk>): Generator<string | Uint8Array> {
+  for (const chunk of chunks) {
+    if (typeof chunk === "string" || chunk instanceof Uint8Array) yield chunk;
+    else yield* flatten(chunk);
+  }
 }
 
 /** Buffered, asynchronous access to standard input. */
@@ -152,9 +182,13 @@ export function processConsole(): Console {
   const input = new Input();
   let written = Promise.resolve();
   return {
-    out: (output) => writeAll(1, toBytes(output)),
+    out(output) {
+      for (const bytes of toWrites(output)) writeAll(1, bytes);
+    },
     outAsync(output) {
-      written = written.then(() => writeAllAsync(1, toBytes(output)));
+      written = written.then(async () => {
+        for (const bytes of toWrites(output)) await writeAllAsync(1, bytes);
+      });
       return written;
     },
     err: (text) => writeAll(2, toBytes(text)),

@@ -50,7 +50,7 @@ export function messageView<M>(
   descriptor: MessageDescriptor<M>,
 ): Required<Pick<View, "json" | "protobuf">> {
   return {
-    json: () => [`${messageJson(descriptor, message)}\n`],
+    json: () => [jsonChunks(descriptor, message), "\n"],
     protobuf: () => [encodeMessage(descriptor, message)],
   };
 }
@@ -62,6 +62,14 @@ export function render(view: View, style: Style): readonly OutputChunk[] {
     throw new Exit(ExitCode.BadFeature, `${style.format} not supported as output format`);
   }
   return show(style);
+}
+
+/** Formats each item only when it is written. The result can be written once. */
+export function* lazily<Item>(
+  items: readonly Item[],
+  format: (item: Item, index: number) => OutputChunk,
+): Generator<OutputChunk> {
+  for (const [index, item] of items.entries()) yield format(item, index);
 }
 
 // The "simple" format: plain lines for people and shell scripts.
@@ -135,10 +143,9 @@ export type HexFields = ReadonlySet<string>;
 
 const noHexFields: HexFields = new Set();
 
-function valueJson(field: FieldDescriptor, value: unknown, hexFields: HexFields): string {
+function scalarJson(field: FieldDescriptor, value: unknown, hexFields: HexFields): string {
   if (value instanceof Uint8Array) return `"${base64(value)}"`;
   if (typeof value === "string") return goJson(value);
-  if (field.message !== undefined) return messageJson(field.message(), value, hexFields);
   if (typeof value === "bigint" && hexFields.has(field.name)) return `"${value.toString(16)}"`;
   return String(value);
 }
@@ -150,25 +157,47 @@ function isZero(value: unknown): boolean {
   return (value instanceof Uint8Array || Array.isArray(value)) && value.length === 0;
 }
 
+/** Formats a message whose size does not grow with the number of keys. */
 export function messageJson(
   descriptor: MessageDescriptor,
   message: unknown,
-  hexFields: HexFields = noHexFields,
+  hexFields?: HexFields,
 ): string {
+  return [...jsonChunks(descriptor, message, hexFields)].join("");
+}
+
+/** Starts a new chunk at each nested message. */
+function* jsonChunks(
+  descriptor: MessageDescriptor,
+  message: unknown,
+  hexFields: HexFields = noHexFields,
+): Generator<string> {
   const values = message as Readonly<Record<string, unknown>>;
-  const members: string[] = [];
+  let text = "{";
+  let separator = "";
   for (const field of descriptor.declaredFields) {
     const value = values[field.property];
     if (isZero(value)) continue;
-    const text = Array.isArray(value)
-      ? `[${value.map((item) => valueJson(field, item, hexFields)).join(",")}]`
-      : valueJson(field, value, hexFields);
-    const member = `${goJson(field.name)}:${text}`;
-    if (field.oneof === undefined) members.push(member);
+    const { name, oneof } = field;
+    const isList = Array.isArray(value);
+    text += separator;
+    separator = ",";
     // Go represents a oneof as a wrapper field that contains the selected member.
-    else members.push(`"${field.oneof[0]!.toUpperCase()}${field.oneof.slice(1)}":{${member}}`);
+    if (oneof !== undefined) text += `"${oneof[0]!.toUpperCase()}${oneof.slice(1)}":{`;
+    text += `"${name}":${isList ? "[" : ""}`;
+    for (const [index, item] of (isList ? value : [value]).entries()) {
+      if (index > 0) text += ",";
+      if (field.message === undefined) text += scalarJson(field, item, hexFields);
+      else {
+        yield text;
+        text = "";
+        yield* jsonChunks(field.message(), item, hexFields);
+      }
+    }
+    if (isList) text += "]";
+    if (oneof !== undefined) text += "}";
   }
-  return `{${members.join(",")}}`;
+  yield `${text}}`;
 }
 
 // The "table" format: box-drawing characters, centered headers and right-aligned cells.

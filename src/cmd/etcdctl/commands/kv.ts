@@ -31,6 +31,7 @@ import {
   headerFields,
   keyValueFields,
   keyValueLines,
+  lazily,
   messageView,
   rawOrHex,
   type Style,
@@ -166,19 +167,22 @@ function parseSortFlags(
 }
 
 export function rangeLines(response: RangeResponse, style: Style): OutputChunk[] {
-  return response.kvs.flatMap((kv) => keyValueLines(kv, style));
+  return [lazily(response.kvs, (kv) => keyValueLines(kv, style))];
 }
 
-export function rangeFields(response: RangeResponse, style: Style): string {
-  const parts = [headerFields(response.header, style)];
-  for (const kv of response.kvs) parts.push(keyValueFields(kv, style));
-  parts.push(field("More", response.more), field("Count", response.count));
-  return parts.join("");
+export function rangeFields(response: RangeResponse, style: Style): OutputChunk {
+  return [
+    headerFields(response.header, style),
+    lazily(response.kvs, (kv) => keyValueFields(kv, style)),
+    field("More", response.more),
+    field("Count", response.count),
+  ];
 }
 
 export function rangeView(response: RangeResponse, options: { valueOnly?: boolean } = {}): View {
-  const values = (style: Style): OutputChunk[] =>
-    response.kvs.flatMap((kv) => [rawOrHex(kv.value, style), "\n"]);
+  const values = (style: Style): OutputChunk[] => [
+    lazily(response.kvs, (kv) => [rawOrHex(kv.value, style), "\n"]),
+  ];
   return {
     ...messageView(response, RangeResponse_DESCRIPTOR),
     simple: options.valueOnly === true ? values : (style) => rangeLines(response, style),
@@ -320,14 +324,14 @@ export function defineDeleteFlags(
 }
 
 export function deleteLines(response: DeleteRangeResponse, style: Style): OutputChunk[] {
-  const previous = response.prevKvs.flatMap((kv) => keyValueLines(kv, style));
-  return [`${response.deleted}\n`, ...previous];
+  const previous = lazily(response.prevKvs, (kv) => keyValueLines(kv, style));
+  return [`${response.deleted}\n`, previous];
 }
 
-export function deleteFields(response: DeleteRangeResponse, style: Style): string {
-  const previous = response.prevKvs.map((kv) => keyValueFields(kv, style, "Prev"));
+export function deleteFields(response: DeleteRangeResponse, style: Style): OutputChunk {
+  const previous = lazily(response.prevKvs, (kv) => keyValueFields(kv, style, "Prev"));
   const header = headerFields(response.header, style);
-  return header + field("Deleted", response.deleted) + previous.join("");
+  return [header, field("Deleted", response.deleted), previous];
 }
 
 function deleteView(response: DeleteRangeResponse): View {

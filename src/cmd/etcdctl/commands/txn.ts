@@ -66,7 +66,7 @@ function operationLines(op: ResponseOp, style: Style): OutputChunk[] {
   return [];
 }
 
-function operationFields(op: ResponseOp, style: Style): string {
+function operationFields(op: ResponseOp, style: Style): OutputChunk {
   if (op.responseRange !== undefined) return rangeFields(op.responseRange, style);
   if (op.responsePut !== undefined) return putFields(op.responsePut, style);
   if (op.responseDeleteRange !== undefined) return deleteFields(op.responseDeleteRange, style);

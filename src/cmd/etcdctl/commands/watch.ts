@@ -29,6 +29,7 @@ import {
   headerFields,
   keyValueFields,
   keyValueLines,
+  lazily,
   messageJson,
   render,
   type Style,
@@ -259,24 +260,28 @@ function eventFields(event: Event, style: Style): string {
 }
 
 /** Formats a response with the field names of Go's client struct. */
-function watchJson({ header, events, compactRevision, canceled, created }: WatchResponse): string {
-  const list = events.map((event) => messageJson(Event_DESCRIPTOR, event)).join(",");
-  return (
-    `{"Header":${messageJson(ResponseHeader_DESCRIPTOR, header ?? {})},` +
-    `"Events":${events.length === 0 ? "null" : `[${list}]`},` +
-    `"CompactRevision":${compactRevision},"Canceled":${canceled},"Created":${created},` +
-    `"CancelReason":""}\n`
+function watchJson(response: WatchResponse): OutputChunk {
+  const { header, events, compactRevision, canceled, created } = response;
+  const list = lazily(
+    events,
+    (event, at) => (at > 0 ? "," : "") + messageJson(Event_DESCRIPTOR, event),
   );
+  return [
+    `{"Header":${messageJson(ResponseHeader_DESCRIPTOR, header ?? {})},"Events":`,
+    events.length === 0 ? "null" : ["[", list, "]"],
+    `,"CompactRevision":${compactRevision},"Canceled":${canceled},"Created":${created},`,
+    `"CancelReason":""}\n`,
+  ];
 }
 
 function watchView(response: WatchResponse): View {
   const { header, canceled, compactRevision, events } = response;
   return {
-    simple: (style) => events.flatMap((event) => eventLines(event, style)),
+    simple: (style) => [lazily(events, (event) => eventLines(event, style))],
     json: () => [watchJson(response)],
     fields: (style) => [
       headerFields(header, style),
-      ...events.map((event) => eventFields(event, style)),
+      lazily(events, (event) => eventFields(event, style)),
     ],
     protobuf: () => [encodeWatchResponse({ header, canceled, compactRevision, events })],
   };

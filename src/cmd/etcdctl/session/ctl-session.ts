@@ -151,8 +151,8 @@ export class CtlSession {
     this.print(render(view, this.style()));
   }
 
-  print(output: OutputChunk | readonly OutputChunk[]): void {
-    if (output.length > 0) this.console.out(output);
+  print(output: OutputChunk): void {
+    this.console.out(output);
   }
 
   async #configure(): Promise<ClientOptions> {
