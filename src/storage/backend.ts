@@ -509,10 +509,11 @@ export class Backend {
   /**
    * Shrinks the file online, without blocking reads or writes. `done` receives an error only if the
    * backend is closed first. If a defragmentation is already running, it is extended to cover newly
-   * freed pages. Without `pace`, it runs at full speed.
+   * freed pages. Without `pace`, it runs at full speed. With `repacks`, it also reclaims the space
+   * in partly empty pages, for which it reads the whole file.
    */
-  defragment(done: (error: Error | null) => void, pace?: Pace): void {
-    this.#queue.defragmentation.start(done, pace);
+  defragment(done: (error: Error | null) => void, pace?: Pace, repacks = false): void {
+    this.#queue.defragmentation.start(done, pace, repacks);
   }
 
   get isDefragmenting(): boolean {

@@ -1,8 +1,24 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { startSingleMember } from "../../../test/simulation/test-cluster.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { Pacer } from "../../io/pacer.ts";
 import { sleep, TaskScope } from "../../io/task.ts";
+import {
+  decodeDeleteRangeResponse,
+  decodePutResponse,
+  encodeDeleteRangeRequest,
+  encodePutRequest,
+} from "../../wire/generated/messages/rpc-kv.ts";
+import {
+  decodeDefragmentResponse,
+  decodeStatusResponse,
+} from "../../wire/generated/messages/rpc-maintenance.ts";
+import {
+  decodeCompactionResponse,
+  encodeCompactionRequest,
+} from "../../wire/generated/messages/rpc-txn.ts";
+import { Paths } from "../../wire/generated/services.ts";
 import { Defragmenter } from "./defragmenter.ts";
 
 const STEP_MS = 10;
@@ -12,6 +28,8 @@ test("a snapshot that arrives during a defragmentation is compacted before the r
   const steps: string[] = [];
   const backend = {
     appliedIndex: 1,
+    sizeInUseBytes: 0,
+    uncommittedBytes: 0,
     replacementCount: 0,
     defragment(done: (error: null) => void): void {
       steps.push("shrink");
@@ -24,6 +42,7 @@ test("a snapshot that arrives during a defragmentation is compacted before the r
     backend,
     tasks: new TaskScope(),
     pacer: new Pacer(clock, noLoad),
+    quota: { quotaBytes: Infinity },
     raft: { commit: 1 },
     reads: { mayBeStale: false, readyOrWait: () => true },
     mvcc: { compactRevision: 5 },
@@ -42,4 +61,21 @@ test("a snapshot that arrives during a defragmentation is compacted before the r
   backend.replacementCount++;
   clock.advance(10 * STEP_MS);
   assert.deepEqual(steps, ["compact 5", "shrink", "respond"]);
+});
+
+test("near the quota, defrag reclaims deleted keys that shared their pages with others", () => {
+  const server = startSingleMember({ quotaBackendBytes: 700_000 });
+  const { KV, Maintenance } = Paths;
+  const empty = new Uint8Array(0);
+  const value = new Uint8Array(600);
+  for (let at = 0; at < 900; at++) {
+    const key = Buffer.from(`${at % 3 === 0 ? "a" : "b"}${at}`);
+    server.invoke(KV.Put, encodePutRequest({ key, value }), decodePutResponse);
+  }
+  const range = encodeDeleteRangeRequest({ key: Buffer.from("a"), rangeEnd: Buffer.from("b") });
+  const { revision } = server.invoke(KV.DeleteRange, range, decodeDeleteRangeResponse).header!;
+  server.invoke(KV.Compact, encodeCompactionRequest({ revision }), decodeCompactionResponse);
+  server.invoke(Maintenance.Defragment, empty, decodeDefragmentResponse);
+  const { dbSize } = server.invoke(Maintenance.Status, empty, decodeStatusResponse);
+  assert.ok(dbSize < 560_000, `${dbSize}`);
 });

@@ -23,6 +23,11 @@ import type { Compactor } from "./compactor.ts";
 const LEADER_TIMEOUT_MS = 2000;
 /** How often to check whether the committed entries have been applied. */
 const APPLY_POLL_MS = 10;
+/**
+ * Above this fraction of the quota, a requested defragmentation also repacks partly empty pages, as
+ * etcd's always does. Otherwise, deleting keys might not end a NOSPACE alarm.
+ */
+const REPACK_WATERMARK = 0.8;
 
 interface DefragmenterDeps {
   readonly clock: Clock;
@@ -31,7 +36,11 @@ interface DefragmenterDeps {
   readonly raft: Pick<Raft, "commit">;
   readonly reads: Pick<ReadBarrier, "mayBeStale" | "readyOrWait">;
   readonly mvcc: Pick<Mvcc, "compactRevision">;
-  readonly backend: Pick<Backend, "appliedIndex" | "replacementCount" | "defragment">;
+  readonly backend: Pick<
+    Backend,
+    "appliedIndex" | "replacementCount" | "sizeInUseBytes" | "uncommittedBytes" | "defragment"
+  >;
+  readonly quota: { readonly quotaBytes: number };
   readonly compactor: Pick<Compactor, "expedite">;
   readonly scrubber: { pauseDuring(work: Task): Task };
 }
@@ -88,13 +97,15 @@ export class Defragmenter {
   }
 
   *#compactAndShrink(requester: Requester): Task {
-    const { mvcc, compactor, backend, pacer } = this.#deps;
+    const { mvcc, compactor, backend, pacer, quota } = this.#deps;
     const revision = mvcc.compactRevision;
     for (;;) {
       yield* compactor.expedite(revision);
       const { replacementCount } = backend;
       const pace = pacer.begin(/* isUrgent */ () => requester === "client");
-      yield* waitFor<null>((resume) => backend.defragment(resume, pace));
+      const usedBytes = backend.sizeInUseBytes + backend.uncommittedBytes;
+      const repacks = requester === "client" && usedBytes >= REPACK_WATERMARK * quota.quotaBytes;
+      yield* waitFor<null>((resume) => backend.defragment(resume, pace, repacks));
       // A snapshot brings the garbage back if the leader had not finished the compaction.
       if (backend.replacementCount === replacementCount) return;
     }

@@ -50,6 +50,7 @@ export function createMaintenance(
     ...core,
     pacer,
     reads: replication.reads,
+    quota: core.state.quota,
     compactor,
     scrubber,
   });

@@ -10,6 +10,9 @@
 // shrinking, the next sweep creates such a run by evacuating the emptiest region of the file: it
 // blocks allocations there and moves the region's nodes elsewhere.
 //
+// Deletions can leave pages half empty without freeing any. An optional first sweep repacks such
+// leaves. It is expensive, because it has to read all of them.
+//
 // Leaves have no parent pointers, so a sweep visits all branch pages (about 1% of the file) in key
 // order, keeping its position across transactions. The pages that it frees follow the usual rule:
 // they are reused only when neither the previous commit nor a reader needs them.
@@ -54,8 +57,15 @@ export class Shrinker {
   #smallestPageCount = Infinity;
   #isDone = false;
 
-  constructor(db: Db) {
+  constructor(db: Db, repacks = false) {
     this.#db = db;
+    if (!repacks) return;
+    this.#sweep = { ...this.#newSweep(), from: 0, to: Infinity, targetLimit: 0, isRepacking: true };
+  }
+
+  /** Skips the rest of the sweep that repacks leaves, if that is running. */
+  stopRepacking(): void {
+    if (this.#sweep?.isRepacking) this.#sweep = undefined;
   }
 
   /** True once the file cannot shrink significantly further. */
@@ -97,7 +107,7 @@ export class Shrinker {
 
   #nextSweep(tx: Tx): Sweep | undefined {
     const { freelist } = this.#db;
-    const lastSweep = this.#sweep;
+    const lastSweep = this.#sweep?.isRepacking ? undefined : this.#sweep;
     freelist.unreserve();
     const pageCount = freelist.endOfUsed(tx.output.pageCount);
     const usedCount = tx.output.pageCount - freelist.freePageCount;
@@ -126,14 +136,7 @@ export class Shrinker {
     }
     this.#smallestPageCount = Math.min(this.#smallestPageCount, pageCount);
     freelist.preferBelowPage = targetPageCount;
-    const bucketNames = this.#db.view.bucketNames();
-    const initial = {
-      bucketNames,
-      bucketIndex: 0,
-      key: null,
-      stuckPages: 0,
-      largestStuckPages: 0,
-    };
+    const initial = this.#newSweep();
     // A sweep moves the nodes in pages [from, to). A node may move to any free run below its
     // current page or below `targetLimit`. A normal sweep has the limit 0, so it moves nodes only
     // toward the start of the file. An evacuation has no limit, so it can use any free run.
@@ -144,6 +147,11 @@ export class Shrinker {
       to: region.start + region.count,
       targetLimit: Infinity,
     };
+  }
+
+  #newSweep(): Omit<Sweep, "from" | "to" | "targetLimit"> {
+    const bucketNames = this.#db.view.bucketNames();
+    return { bucketNames, bucketIndex: 0, key: null, stuckPages: 0, largestStuckPages: 0 };
   }
 
   /**

@@ -49,7 +49,15 @@ export interface Relocation {
    */
   stuckPages: number;
   largestStuckPages: number;
+  /** Rewrites adjacent leaves into fewer pages, instead of moving single leaves. */
+  readonly isRepacking?: true;
 }
+
+/**
+ * The number of adjacent leaves that are repacked together.
+ * @atLeast 2 A single leaf cannot save a page.
+ */
+const MAX_REPACKED_LEAVES = 32;
 
 export class Tree {
   readonly #store: TreeStore;
@@ -367,6 +375,10 @@ export class Tree {
       };
       if (store.nodesTouched >= workEnd || !store.tryNonBlocking(read))
         return bytes.slice(at, at + keySize);
+      if (levels === 1 && relocation.isRepacking) {
+        i += this.#repackLeaves(node, i) - 1;
+        continue;
+      }
       if (levels === 1) {
         // Visit this index again, because merging may have shifted the next leaf to it.
         if (this.#relocateLeaf(node, i, relocation)) i--;
@@ -402,6 +414,36 @@ export class Tree {
     parent.unbalanced = true;
     parent.inodes = this.#writer.spillChildren(parent);
     return true;
+  }
+
+  /**
+   * Rewrites the leaves from index `first` on as full pages, if that saves any. Returns the number
+   * of children that the caller can skip. A leaf with overflow pages ends the group, because it
+   * would need a run of free pages.
+   */
+  #repackLeaves(parent: Node, first: number): number {
+    const store = this.#store;
+    const leaves: Node[] = [];
+    for (const inode of parent.inodes.slice(first, first + MAX_REPACKED_LEAVES)) {
+      const { child, page } = inode;
+      assert(child === undefined || leaves.length === 0, "a repacked leaf was not spilled", page);
+      // A leaf that stayed attached to its parent would be rewritten at commit.
+      inode.child = undefined;
+      if (store.wasWritten(page) || store.readHead(page).overflow > 0) break;
+      leaves.push(child ?? readNode(store, page));
+    }
+    const packed = { ...newLeaf(), inodes: leaves.flatMap(({ inodes }) => inodes) };
+    let savedPages = leaves.length;
+    for (let at = 0; at < packed.inodes.length; savedPages--) {
+      at = splitIndex(packed, at, store.pageSize, store.pageSize);
+    }
+    // bbolt requires a branch to keep two children.
+    if (savedPages <= 0 || parent.inodes.length - savedPages < 2) return Math.max(leaves.length, 1);
+    for (const leaf of leaves) freePage(store, leaf);
+    const entries = new NodeWriter(store, store.pageSize).spill(packed);
+    const { inodes } = parent;
+    parent.inodes = inodes.slice(0, first).concat(entries, inodes.slice(first + leaves.length));
+    return entries.length;
   }
 
   /** Loads a child branch as a node if it or any node under it may have to move. */

@@ -80,8 +80,8 @@ class TestDb {
   }
 
   /** Shrinks the file as far as possible. Returns the number of transactions used. */
-  shrinkToEnd(maxWork: number): number {
-    this.shrink = new Shrinker(this.db);
+  shrinkToEnd(maxWork: number, repacks = false): number {
+    this.shrink = new Shrinker(this.db, repacks);
     let count = 0;
     for (; !this.shrink.isDone; count++) {
       assert.ok(count < 1000, "shrinking does not end");
@@ -574,8 +574,9 @@ test("random puts, deletes, commits, pins and reopens match a Map", () => {
           if (step.kind === "put" || step.kind === "delete") pending.push(step);
           if (step.kind === "commit") commit();
           if (step.kind === "shrink") {
-            if (step.size % 2 === 0) store.shrink = new Shrinker(store.db);
-            else store.shrinkToEnd(1 + step.key);
+            const repacks = step.key % 2 === 0;
+            if (step.size % 2 === 0) store.shrink = new Shrinker(store.db, repacks);
+            else store.shrinkToEnd(1 + step.key, repacks);
           }
           if (step.kind === "pin") pins.push({ view: store.db.pin(), expected: committed });
           if (step.kind === "unpin") {
@@ -646,4 +647,27 @@ test("shrinking ends even if each evacuation undoes the previous sweep", () => {
     }
     assert.ok(store.shrinkToEnd(1000) < 20);
   }
+});
+
+test("repacking reclaims partly empty leaves while other keys change", () => {
+  const store = new TestDb();
+  const keyOf = (at: number): string => `${at}`.padStart(100, "0");
+  const count = 3000;
+  store.commit((tx) => {
+    for (let at = 0; at < count; at++)
+      put(tx, "b", keyOf(at), "v".repeat(at % 500 ? 200 : 9000), 1);
+  });
+  store.commit((tx) => {
+    for (let at = 1; at < count; at += 2) remove(tx, "b", keyOf(at));
+  });
+  store.shrinkToEnd(100);
+  const beforeBytes = store.db.sizeBytes;
+  const expected = content(store.db.view, "b");
+  store.shrink = new Shrinker(store.db, /* repacks */ true);
+  for (let at = 0; !store.shrink.isDone; at = (at + 334) % count) {
+    store.commit((tx) => remove(tx, "b", keyOf(at)), 60);
+    expected.delete(keyOf(at));
+  }
+  assert.deepEqual(content(store.db.view, "b"), expected);
+  assert.ok(store.db.sizeBytes < 0.7 * beforeBytes, `${beforeBytes} to ${store.db.sizeBytes}`);
 });
