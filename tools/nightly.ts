@@ -23,6 +23,7 @@ const E2E = "npm run test:e2e --";
 const PROGRAMS = "dist/nightly-programs";
 const RELEASE_E2E = `QUORATE_PROGRAMS=$PWD/${PROGRAMS} ${E2E}`;
 const CHROMIUM = { chromium: "chromium" };
+const FAULT_TOOLS = { curl: "curl", nft: "nftables", strace: "strace" };
 const IPROUTE = { ip: "iproute2" };
 
 /** Longest first, so that a parallel run does not end with one long job. */
@@ -30,8 +31,14 @@ const JOBS: readonly Job[] = [
   {
     name: "parity",
     command: `${RELEASE_E2E} parity --seeds 20`,
-    needs: { curl: "curl", nft: "nftables", strace: "strace" },
+    needs: FAULT_TOOLS,
   },
+  {
+    name: "parity-large",
+    command: `${RELEASE_E2E} parity --large 1 --seeds 3`,
+    needs: FAULT_TOOLS,
+  },
+  { name: "large", command: `${E2E} large`, needs: { openssl: "openssl" } },
   { name: "compat-full", command: `${FULL} npm test -- --tier compat` },
   { name: "etcd-tests", command: `${RELEASE_E2E} etcd-tests`, needs: IPROUTE },
   { name: "etcd-robustness", command: `${RELEASE_E2E} robustness`, needs: IPROUTE },

@@ -8,6 +8,8 @@
 //
 //   --seeds N       the number of fresh seeds, if none is listed; default: 1
 //   --parallel N    how many seeds run at a time; default: 1
+//   --large SCALE   starts from the large fixture, with 20,000 watches at scale 1. The clusters
+//                   then run one after another, and the long outage is omitted
 //   --control       runs etcd on both sides, to check the test for false alarms
 //   --keep          keeps the logs and measurements of seeds that pass, too
 //
@@ -24,7 +26,13 @@ import { stockBinaries } from "../../tools/stock.ts";
 import { checkFaultTools } from "../support/host-faults.ts";
 import { SEED } from "../support/seed.ts";
 import { runSchedule } from "./parity/run.ts";
-import { describeSchedule, generateSchedule, MEMBERS, type Schedule } from "./parity/schedule.ts";
+import {
+  describeSchedule,
+  forLargeFixture,
+  generateSchedule,
+  MEMBERS,
+  type Schedule,
+} from "./parity/schedule.ts";
 import { type Difference, type Experiences, findDifferences, valuesOf } from "./parity/verdict.ts";
 
 /**
@@ -48,6 +56,7 @@ const { values: options, positionals } = parseArgs({
   options: {
     control: { type: "boolean" },
     keep: { type: "boolean" },
+    large: { type: "string" },
     parallel: { type: "string", default: "1" },
     seeds: { type: "string", default: "1" },
   },
@@ -56,8 +65,13 @@ if (![options.parallel, options.seeds, ...positionals].every((text) => /^[1-9]\d
   throw new Error("seeds, --seeds and --parallel must be positive integers");
 }
 checkFaultTools();
+const largeScale = options.large === undefined ? undefined : Number(options.large);
 const stock = stockBinaries("3.7");
-const tools = { etcdctl: stock["etcdctl"]!, clients: stockBinaries("parity-clients")["clients"]! };
+const tools = {
+  etcdctl: stock["etcdctl"]!,
+  etcdutl: stock["etcdutl"]!,
+  clients: stockBinaries("parity-clients")["clients"]!,
+};
 const candidateProgram = options.control ? stock["etcd"]! : join(releaseDirectory(), "etcd");
 const statusProgram = join(dirname(candidateProgram), "etcdctl");
 const seeds =
@@ -74,7 +88,8 @@ await Promise.all(
 );
 console.log(`${seeds.length - failedSeeds.length} passed, ${failedSeeds.length} failed`);
 if (failedSeeds.length > 0) {
-  console.log(`To reproduce: npm run test:e2e -- parity ${failedSeeds.join(" ")}`);
+  const profile = largeScale === undefined ? "" : `--large ${largeScale} `;
+  console.log(`To reproduce: npm run test:e2e -- parity ${profile}${failedSeeds.join(" ")}`);
   process.exitCode = 1;
 }
 
@@ -88,7 +103,8 @@ function releaseDirectory(): string {
 
 async function testSeed(seed: number): Promise<void> {
   const startMs = performance.now();
-  const schedule = generateSchedule(seed);
+  const generated = generateSchedule(seed);
+  const schedule = largeScale === undefined ? generated : forLargeFixture(generated);
   const directory = mkdtempSync(join(tmpdir(), `quorate-parity-${seed}-`));
   const { hasFailed, lines } = await compare(schedule, directory);
   if (hasFailed) failedSeeds.push(seed);
@@ -113,21 +129,25 @@ async function compare(
   let suspects = candidates;
   let { episodes } = schedule;
   while (suspects.length > 0 && failures.length === 0 && baseline.runs.length < CONFIRMING_RUNS) {
-    const running = [baseline, ...suspects].map(async ({ name, programs, runs }, at) => {
-      await sleep(at * STAGGER_MS);
+    const runSide = async ({ name, programs, runs }: Side): Promise<void> => {
+      const hasOutage = name === "quorate" && runs.length === 0 && largeScale === undefined;
       const path = join(directory, `${name}-${runs.length + 1}`);
       const { experiences, failure } = await runSchedule({
         schedule: { ...schedule, episodes },
         programs,
         directory: path,
-        statusProgram: name === "quorate" && runs.length === 0 ? statusProgram : undefined,
+        largeScale,
+        statusProgram: hasOutage ? statusProgram : undefined,
         tools,
       });
       writeFileSync(join(path, "experiences.json"), JSON.stringify(experiences, null, 2));
       runs.push(experiences);
       if (failure !== undefined) failures.push(`FAILURE: ${name}, run ${runs.length}, ${failure}`);
-    });
-    await Promise.all(running);
+    };
+    const sides = [baseline, ...suspects];
+    // One large cluster already saturates a small host.
+    if (largeScale !== undefined) for (const side of sides) await runSide(side);
+    else await Promise.all(sides.map((side, at) => sleep(at * STAGGER_MS, side).then(runSide)));
     suspects = suspects.filter((side) => differencesOf(side).length > 0);
     // Earlier episodes are repeated too, because the state that they leave may be the cause.
     const last = Math.max(...suspects.flatMap(differencesOf).map(({ episode }) => episode));

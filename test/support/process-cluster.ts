@@ -3,11 +3,13 @@
 // or fail an operation, but cannot hang it.
 
 import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
 import { existsSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import type { IncomingMessage } from "node:http";
 import { get } from "node:https";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
+import { promisify } from "node:util";
 import { Client } from "../../src/client/rpc/client.ts";
 import { memberIdOf } from "../../src/server/cluster/identity.ts";
 import type {
@@ -32,8 +34,10 @@ const HEALTH_READ_TIMEOUT_MS = 1000;
 const START_TIMEOUT_MS = 120_000;
 /** For requests to all members, which take this long while one of them is paused. */
 const POLL_CALL = { timeoutMs: 2000 };
-/** For requests that wait for a commit or read the whole database. */
+/** For requests that wait for a commit. */
 const SLOW_CALL = { timeoutMs: 10_000 };
+/** A hash reads the whole database. */
+const HASH_CALL = { timeoutMs: 60_000 };
 /** How long hashes may differ because a member is still deleting compacted revisions. */
 const COMPACTION_WAIT_MS = 10_000;
 
@@ -138,6 +142,21 @@ export class ProcessCluster {
 
   get endpoints(): string[] {
     return this.members.map(({ endpoint }) => endpoint);
+  }
+
+  /** Creates the data directories of members that have not started yet from a database file. */
+  async restore(etcdutl: string, databasePath: string): Promise<void> {
+    const peers = this.members.map(({ config }) => `${config.name}=${config.peerUrl}`);
+    for (const { config } of this.members) {
+      await promisify(execFile)(etcdutl, [
+        ...["snapshot", "restore", databasePath, "--skip-hash-check"],
+        `--name=${config.name}`,
+        `--data-dir=${config.dataDir}`,
+        `--initial-advertise-peer-urls=${config.peerUrl}`,
+        `--initial-cluster=${peers.join(",")}`,
+        `--initial-cluster-token=${this.#options.token ?? TOKEN}`,
+      ]);
+    }
   }
 
   /** Cuts the connections between two members in both directions. */
@@ -363,7 +382,7 @@ async function comparableHashes(
   revision: number,
 ): Promise<HashKVResponse[]> {
   const hashes = await Promise.all(
-    voters.map(({ client }) => client.maintenance.hashKV({ revision }, SLOW_CALL)),
+    voters.map(({ client }) => client.maintenance.hashKV({ revision }, HASH_CALL)),
   );
   const ranges = hashes.map(
     ({ compactRevision, hashRevision }) => `${compactRevision}..${hashRevision}`,
@@ -380,6 +399,8 @@ export class ClusterMember {
   env: typeof BARE_ENVIRONMENT = BARE_ENVIRONMENT;
   /** A command prefix for later starts, such as `setpriv`. It must exec the member. */
   launcher: readonly string[] = [];
+  /** The auth token of the clients that are created later. */
+  authToken: string | undefined;
   spawnOptions: Pick<ProcessOptions, "cwd" | "detached"> = {};
   readonly #clusterFlags: readonly string[];
   readonly #tls: ClusterTls | undefined;
@@ -514,8 +535,8 @@ export class ClusterMember {
 
   /** Returns a new client of this member. With TLS, it uses the current certificate files. */
   connect(): Client {
-    const endpoints = [this.endpoint];
-    if (this.#tls === undefined) return new Client({ endpoints });
+    const options = { endpoints: [this.endpoint], token: this.authToken };
+    if (this.#tls === undefined) return new Client(options);
     const { trustedFile } = this.#tls;
     const { certFile, keyFile } = this.#tls.filesOf(CLIENT_NAME);
     const tls = {
@@ -523,7 +544,7 @@ export class ClusterMember {
       cert: () => readFileSync(certFile),
       key: () => readFileSync(keyFile),
     };
-    return new Client({ endpoints, tls });
+    return new Client({ ...options, tls });
   }
 
   /** Sends a GET request to the client port, or with TLS to the metrics port. */

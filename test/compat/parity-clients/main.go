@@ -20,6 +20,8 @@ const setupTimeout = 30 * time.Second
 type plan struct {
 	Endpoints []string
 	TLS       *struct{ TrustedFile, CertFile, KeyFile string }
+	// Root's JWT, if authentication is enabled.
+	Token string
 	// Unique to this run.
 	Prefix  string
 	Clients []spec

@@ -51,6 +51,7 @@ func dialGRPC(p plan, s spec) grpcTransport {
 	client, err := clientv3.New(clientv3.Config{
 		Endpoints:   p.endpointsOf(s),
 		TLS:         p.tlsConfig(),
+		Token:       p.Token,
 		Logger:      zap.NewNop(),
 		DialOptions: []grpc.DialOption{grpc.WithContextDialer(dial)},
 	})
@@ -98,6 +99,7 @@ func (t grpcTransport) keepAlive(id clientv3.LeaseID, _ time.Duration) {
 type gatewayTransport struct {
 	http      *http.Client
 	endpoints []string
+	token     string
 	failovers atomic.Int64
 }
 
@@ -122,7 +124,7 @@ type gatewayResponse struct {
 
 func dialGateway(p plan, s spec) *gatewayTransport {
 	pool := &http.Transport{TLSClientConfig: p.tlsConfig(), DialContext: s.dial, MaxIdleConnsPerHost: 64}
-	return &gatewayTransport{http: &http.Client{Transport: pool}, endpoints: p.endpointsOf(s)}
+	return &gatewayTransport{http: &http.Client{Transport: pool}, endpoints: p.endpointsOf(s), token: p.Token}
 }
 
 // send passes the body of a successful response to read. A nil body makes it a GET request.
@@ -142,6 +144,9 @@ func (t *gatewayTransport) send(ctx context.Context, path string, body object, r
 	url := t.endpoints[int(failovers)%len(t.endpoints)] + path
 	request, err := http.NewRequestWithContext(ctx, method, url, bytes.NewReader(encoded))
 	check(err)
+	if t.token != "" {
+		request.Header.Set("Authorization", t.token)
+	}
 	response, err := t.http.Do(request)
 	if err != nil {
 		return errors.Unwrap(err)

@@ -1,7 +1,7 @@
 // Runs a parity schedule against one cluster, and records what its clients and operator saw.
 
 import { execFile } from "node:child_process";
-import { mkdirSync, rmSync } from "node:fs";
+import { mkdirSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
@@ -20,9 +20,11 @@ import {
   pausedProcess,
   slowDisk,
 } from "../../support/host-faults.ts";
+import { largeFixture, ROOT_LOGIN } from "../../support/large-fixture.ts";
 import { MemoryCgroup } from "../../support/memory-cgroups.ts";
 import { CertificateAuthority } from "../../support/net/authority.ts";
 import { CLIENT_NAME, type ClusterMember, ProcessCluster } from "../../support/process-cluster.ts";
+import { WatchLoad } from "../../support/watch-load.ts";
 import { checkOutage } from "./outage.ts";
 import {
   type Action,
@@ -64,8 +66,10 @@ export interface RunOptions {
   readonly directory: string;
   /** Quorate's etcdctl. If given, the run ends with a long outage, which must be reported. */
   readonly statusProgram?: string | undefined;
-  /** The paths of stock etcdctl and of test/compat/parity-clients. */
-  readonly tools: { readonly etcdctl: string; readonly clients: string };
+  /** If given, the cluster has the large fixture's data and many watches, at this scale. */
+  readonly largeScale?: number | undefined;
+  /** The paths of stock etcdctl and etcdutl, and of test/compat/parity-clients. */
+  readonly tools: Readonly<Record<"etcdctl" | "etcdutl" | "clients", string>>;
 }
 
 export interface Outcome {
@@ -92,6 +96,7 @@ export async function runSchedule(options: RunOptions): Promise<Outcome> {
     flags: [
       ...(hasShortLog ? ["--snapshot-count=60", "--snapshot-catchup-entries=30"] : []),
       ...(quotaBytes === undefined ? [] : [`--quota-backend-bytes=${quotaBytes}`]),
+      ...(options.largeScale === undefined ? [] : [jwtFlag(directory)]),
     ],
   });
   const run = new Run(options, cluster, tls);
@@ -112,6 +117,13 @@ export async function runSchedule(options: RunOptions): Promise<Outcome> {
   }
 }
 
+/** Unlike a simple token, a JWT stays valid when members restart, so clients need no login. */
+function jwtFlag(directory: string): string {
+  const keyPath = join(directory, "jwt.key");
+  writeFileSync(keyPath, "the key that signs the parity test's tokens");
+  return `--auth-token=jwt,sign-method=HS256,priv-key=${keyPath},ttl=24h`;
+}
+
 class Run {
   readonly #options: RunOptions;
   readonly #cluster: ProcessCluster;
@@ -122,6 +134,7 @@ class Run {
   /** Releases the members' disks and cgroups. */
   readonly #releases: (() => unknown)[] = [];
   #compactRevision = 0;
+  #watches: WatchLoad | undefined;
 
   constructor(options: RunOptions, cluster: ProcessCluster, tls: ClusterCertificates | undefined) {
     this.#options = options;
@@ -145,9 +158,28 @@ class Run {
       this.#releases.push(() => cgroup.remove());
       member.launcher = [...cgroup.launcher, ...member.launcher];
     }
-    for (const member of members) member.start();
+    const { largeScale } = this.#options;
+    if (largeScale === undefined) for (const member of members) member.start();
+    else await this.#startLarge(largeScale);
     await this.#cluster.untilHealthy();
     for (const keys of [LARGE_KEYS, SMALL_KEYS]) await fill(members[0]!.client, keys);
+  }
+
+  async #startLarge(scale: number): Promise<void> {
+    const { members } = this.#cluster;
+    const { databasePath } = await largeFixture(scale);
+    await this.#cluster.restore(this.#options.tools.etcdutl, databasePath);
+    for (const member of members) member.start();
+    const login = { name: ROOT_LOGIN.username, password: ROOT_LOGIN.password };
+    for (const member of members) {
+      const client = member.connect();
+      const logIn = async (): Promise<void> => {
+        member.authToken = (await client.auth.authenticate(login, CALL_OPTIONS)).token;
+      };
+      await member.untilReady(logIn).finally(() => client.close());
+    }
+    // Each stream stays with one member, so that a fault hits the same watches in every run.
+    this.#watches = await WatchLoad.start((index) => members[index]!.connect(), scale);
   }
 
   /** @throws Error if a member exits or freezes, or the cluster violates a guarantee */
@@ -157,7 +189,8 @@ class Run {
     const endpoints = cluster.endpoints.map((endpoint) =>
       this.#clientTls ? endpoint : `http://${endpoint}`,
     );
-    const plan = { endpoints, tls: this.#clientTls, prefix, clients: episode.clients };
+    const token = cluster.members[0]!.authToken;
+    const plan = { endpoints, tls: this.#clientTls, token, prefix, clients: episode.clients };
     const clients = await startBackgroundProcess(this.#options.tools.clients, [
       JSON.stringify(plan),
     ]);
@@ -181,10 +214,13 @@ class Run {
       if (violations.length > 0) throw new Error(`${name}: ${violations[0]}`);
     }
     await cluster.untilHealthy(RECOVERY_TIMEOUT_MS);
+    const verifyStartMs = performance.now();
+    await this.#watches?.verify();
+    const watchLagMs = Math.round(performance.now() - verifyStartMs);
     await cluster.assertEqual();
     // The logs also show the alarms that Quorate has already disarmed.
     const alarms = Number(cluster.members.some(({ log }) => log.includes('"alarm raised"')));
-    return { ...reports, ...operations, cluster: { metrics: { recoveryMs, alarms } } };
+    return { ...reports, ...operations, cluster: { metrics: { recoveryMs, watchLagMs, alarms } } };
   }
 
   /** Repeats the episode with the most faults for longer. `close` ends them. */
@@ -207,6 +243,7 @@ class Run {
   }
 
   async close(): Promise<void> {
+    this.#watches?.close();
     await Promise.allSettled(this.#active.map((process) => process.end()));
     await this.#cluster.close();
     for (const release of this.#releases) await release();
@@ -310,11 +347,12 @@ class Run {
   }
 
   /** Runs stock etcdctl with its default timeouts. */
-  #etcdctl({ endpoint }: ClusterMember, ...args: readonly string[]): Promise<unknown> {
+  #etcdctl({ endpoint, authToken }: ClusterMember, ...args: readonly string[]): Promise<unknown> {
     const tls = this.#clientTls;
     const flags = tls
       ? [`--cacert=${tls.trustedFile}`, `--cert=${tls.certFile}`, `--key=${tls.keyFile}`]
       : [];
+    if (authToken !== undefined) flags.push(`--auth-jwt-token=${authToken}`);
     // `snapshot save` has no timeout of its own.
     const options = { timeout: CALL_OPTIONS.timeoutMs };
     return promisify(execFile)(

@@ -124,6 +124,14 @@ export function generateSchedule(seed: number): Schedule {
   };
 }
 
+/**
+ * Adapts a schedule to the large fixture, which would not fit its limits. The fixture also has
+ * authentication, with which the JSON gateway rejects the clients' certificate.
+ */
+export function forLargeFixture(schedule: Schedule): Schedule {
+  return { ...schedule, hasTls: false, quotaBytes: undefined, memoryLimitBytes: undefined };
+}
+
 function generateEpisode(random: SimRandom, hasShortLog: boolean): Episode {
   const faults: Fault[] = [];
   let bystanders = MEMBERS;

@@ -25,6 +25,8 @@ const TOLERANCES: Readonly<Record<string, Tolerance>> = {
   completedRequests: { factor: 2, slack: 10, isHigherBetter: true },
   lostLeases: EXACT,
   canceledWatches: EXACT,
+  /** How long the large profile's watches need to deliver a write at the end of an episode. */
+  watchLagMs: DURATION,
   alarms: EXACT,
   notReadyMs: DURATION,
   /** How long /readyz succeeded although writes through that member failed. */

@@ -36,13 +36,19 @@ const DIRECTORIES = ["/etc/default", "/etc/etcd", "/var/lib/etcd", "/var/backups
 const HOST_PATH =
   /(?<![\w/.-])(?:10\.0\.0\.1(\d):)?\/(?=(?:etc\/(?:default|etcd|kubernetes)|var\/(?:lib|backups)|usr\/local)\b)/g;
 const STAND_INS = join(findRoot(), "test", "integration", "operate", "bin");
-const BLOCK_TIMEOUT_MS = 120_000;
+/** The time limit of a code block, and how long the documents' retry loops sleep here. */
+const PACES = {
+  fast: { blockTimeoutMs: 120_000, sleepSeconds: 0.2 },
+  slow: { blockTimeoutMs: 360_000, sleepSeconds: 1 },
+};
 
 interface HostsOptions {
   /** Whether clients and peers use mutual TLS. If not, `https://` in commands becomes `http://`. */
   readonly tls?: boolean;
   /** Selects which variant of a runbook is run. Default: systemd. */
   readonly deployment?: "systemd" | "kubeadm";
+  /** "slow" is for a large database. Default: fast. */
+  readonly pace?: keyof typeof PACES;
   /** The paths of additional programs, or of replacements for Quorate's, by name. */
   readonly programs?: Readonly<Record<string, string>>;
   /**
@@ -82,8 +88,14 @@ export class Hosts {
     `127.${1 + (process.pid % 250)}.${1 + (Math.floor(process.pid / 250) % 250)}.`;
   readonly #options: Required<HostsOptions>;
 
-  constructor({ tls = false, deployment = "systemd", programs = {}, enter }: HostsOptions = {}) {
-    this.#options = { tls, deployment, programs, enter: enter ?? (() => []) };
+  constructor({
+    tls = false,
+    deployment = "systemd",
+    pace = "fast",
+    programs = {},
+    enter,
+  }: HostsOptions = {}) {
+    this.#options = { tls, deployment, pace, programs, enter: enter ?? (() => []) };
     if (enter !== undefined) this.#network = "10.0.0.";
     const bin = join(this.#root, "bin");
     mkdirSync(bin);
@@ -183,9 +195,9 @@ export class Hosts {
       ETCDCTL_ENDPOINTS: online.map((name) => this.endpoint(name)).join(","),
       ...(this.#options.tls ? tls : {}),
     };
-    // The documents only sleep in retry loops, which can poll faster here.
-    const script = `sleep() { command sleep 0.2; }\n${this.#localize(host, commands)}`;
-    const options = { cwd: env.HOST, env, timeout: BLOCK_TIMEOUT_MS, maxBuffer: 1 << 26 };
+    const { blockTimeoutMs, sleepSeconds } = PACES[this.#options.pace];
+    const script = `sleep() { command sleep ${sleepSeconds}; }\n${this.#localize(host, commands)}`;
+    const options = { cwd: env.HOST, env, timeout: blockTimeoutMs, maxBuffer: 1 << 26 };
     const prefix = host === "ca" ? [] : this.#options.enter(host);
     const [program, ...args] = [...prefix, "bash", "-c", script];
     return new Promise((resolve) => {
@@ -283,7 +295,11 @@ export function readDocument(directory: Directory, name: string): string {
 }
 
 /** Returns the text under a heading, including subsections. */
-function sectionOf(name: string, heading: string, directory: Directory = "runbooks"): string {
+export function sectionOf(
+  name: string,
+  heading: string,
+  directory: Directory = "runbooks",
+): string {
   const text = readDocument(directory, name);
   const match = new RegExp(`^(##+) ${heading}$`, "m").exec(text);
   assert.ok(match !== null, `${name} has no section "${heading}"`);

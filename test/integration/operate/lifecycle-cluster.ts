@@ -17,7 +17,7 @@ const SETTINGS = `ETCD_HEARTBEAT_INTERVAL=50 ETCD_ELECTION_TIMEOUT=500 ETCD_BACK
 /** Keys that only the accidental-delete steps touch. */
 const CATALOG = new Map(["a", "b", "c"].map((name) => [`/shop/${name}`, `item ${name}`]));
 /** The prefix of the keys that `Writer` creates. */
-const JOURNAL_PREFIX = "/journal/";
+export const JOURNAL_PREFIX = "/journal/";
 const WRITE_INTERVAL_MS = 50;
 const WRITE_TIMEOUT_MS = 1500;
 const POLLING = { next: () => sleep(200), waitMs: 60_000 };
@@ -37,8 +37,8 @@ interface Content {
   readonly keys: ReadonlyMap<string, { readonly value: string; readonly revision: number }>;
 }
 
-/** Writes one new key after another as the user `shop`, and records what was acknowledged. */
-class Writer {
+/** Writes one new key after another, and records what was acknowledged. */
+export class Writer {
   /** The revisions of the acknowledged writes that the cluster must have, by key. */
   readonly acknowledged: Map<string, number> = new Map();
   /** The hosts to write to. */
