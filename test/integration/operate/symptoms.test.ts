@@ -8,13 +8,20 @@ import { copyFileSync, writeFileSync } from "node:fs";
 import { connect } from "node:net";
 import { join } from "node:path";
 import { describe, type TestContext, test } from "node:test";
-import { BARE_ENVIRONMENT, MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
+import {
+  BARE_ENVIRONMENT,
+  MemberProcess,
+  memberFlags,
+  OUR_ETCD,
+} from "../../support/member-process.ts";
 import { CertificateAuthority, type Identity } from "../../support/net/authority.ts";
 import { freePort, freePorts } from "../../support/ports.ts";
 import { programPath } from "../../support/programs.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { until } from "../../support/until.ts";
 
+/** A release binary ignores NODE_OPTIONS. */
+const IS_RELEASE = process.env["QUORATE_PROGRAMS"] !== undefined;
 const root = temporaryDirectory("symptoms");
 
 /** Returns the output, even if the program fails. */
@@ -122,6 +129,25 @@ describe("symptoms", { concurrency: true }, () => {
     ]);
     await logIn("app", "new");
     assert.match(await get("/metrics"), /^quorate_locked_out_clients 0$/m);
+  });
+
+  test("the reason for an uncaught exception is reported after the restart", {
+    skip: IS_RELEASE,
+  }, async (t) => {
+    const [dataDir, ports] = [join(root, "crashed"), await freePorts()];
+    const hook = join(root, "throw.cjs");
+    writeFileSync(hook, 'process.on("SIGWINCH", () => { throw new Error("log gap 7"); });');
+    const crashing = new MemberProcess({
+      command: [OUR_ETCD, ...memberFlags(dataDir, ports)],
+      endpoint: `127.0.0.1:${ports.client}`,
+      logPath: `${dataDir}.log`,
+      env: { ...BARE_ENVIRONMENT, NODE_OPTIONS: `--require=${hook}` },
+    });
+    await crashing.untilReady(() => crashing.isHealthy());
+    await crashing.stop("SIGWINCH");
+    const { ctl, post } = await startMember(t, "crashed", () => []);
+    assert.match(await ctl("status"), /It last exited on an error: log gap 7/);
+    assert.match(await post("/v3/admin/events", {}), /Exited on an error: log gap 7/);
   });
 
   test("a forgotten --force-new-cluster, and writes that their clients abandon", async (t) => {

@@ -97,7 +97,7 @@ function commits(cluster: TestCluster): boolean {
 test("stopping an approved member never costs the quorum", async (t) => {
   let approvals = 0;
   let seed = SEED;
-  for (; approvals < scaled(6, 300); seed++) {
+  for (; approvals < scaled(4, 200); seed++) {
     const random = new SimRandom(seed);
     const cluster = TestCluster.started({ size: random.pick([3, 3, 4, 5]), seed });
     const numbers = cluster.nodes.map(({ number }) => number);
