@@ -5,6 +5,7 @@
 // replicated data are the same on all members.
 
 import { shortDurationText } from "../base/duration-text.ts";
+import { STEP_US, type Steps } from "../base/job.ts";
 import { latin1, latin1Bytes } from "../base/latin1.ts";
 import type { PrefixQuotas } from "../server/admission/prefix-quotas.ts";
 import type { Authentication } from "../server/auth/authentication.ts";
@@ -32,15 +33,16 @@ import type {
   QuotaUsageInit,
   RevisionAtRequest,
   RevisionAtResponseInit,
-  UsageResponseInit,
   WriterInit,
   WritersResponseInit,
 } from "../wire/generated/messages/quorate.ts";
+import { encodeUsageResponse } from "../wire/generated/messages/quorate.ts";
 import { Paths } from "../wire/generated/services.ts";
 import type { Method, UnaryCall } from "../wire/rpc.ts";
 import { Code, RpcError } from "../wire/status.ts";
 import type { ServiceContext } from "./common/context.ts";
-import { unaryRpc } from "./common/send.ts";
+import { runStepsForCall } from "./common/run-for-call.ts";
+import { sendBytes, unaryRpc } from "./common/send.ts";
 
 /**
  * What the Admin service needs from the member. The service's throttle RPCs are implemented in
@@ -59,15 +61,19 @@ interface AdminDeps extends ServiceContext {
 }
 
 const DEFAULT_WRITER_LIMIT = 20;
+/** A response can have thousands of prefixes. */
+const PREFIXES_PER_STEP = 100;
 const HOUR_MS = 3600_000;
 
 export function adminMethods(member: AdminDeps): [string, Method][] {
   return [
-    unaryRpc(Paths.Admin.Usage, (call, { prefix, depth }, respond) => {
+    unaryRpc(Paths.Admin.Usage, (call, { prefix, depth }) => {
       member.usage.scanTopKeys((scan) => {
-        const response = usageResponse(member, latin1(prefix), depth, scan);
-        if (response instanceof RpcError) call.fail(response);
-        else respond(response);
+        const steps = encodeUsage(member, latin1(prefix), depth, scan);
+        runStepsForCall(member, call, Paths.Admin.Usage, steps, (response) => {
+          if (response instanceof RpcError) call.fail(response);
+          else sendBytes(call, response);
+        });
       });
     }),
     unaryRpc(Paths.Admin.Writers, (_call, { limit }, respond) =>
@@ -96,12 +102,13 @@ export function adminMethods(member: AdminDeps): [string, Method][] {
   ];
 }
 
-function usageResponse(
+/** Reads the counters in one step, so that they are consistent, and encodes them in several. */
+function* encodeUsage(
   member: AdminDeps,
   prefix: string,
   depth: number,
   scan: TopKeysScan,
-): UsageResponseInit | RpcError {
+): Steps<Uint8Array | RpcError> {
   const { mvcc, backend, usage } = member;
   const maxDepth = depth <= 0 ? Number.POSITIVE_INFINITY : depth;
   const rows = prefixRows(mvcc.spaceUsage, prefix, maxDepth, scan);
@@ -113,10 +120,11 @@ function usageResponse(
     return new RpcError(Code.NotFound, `etcdserver: ${message}`);
   }
   const mostWritten = scan.mostWritten();
-  return {
+  const head = encodeUsageResponse({
     header: member.headers.encode(),
     uptimeMs: Math.round(usage.uptimeMs),
-    prefixes: rows.map(prefixUsage),
+  });
+  const tail = encodeUsageResponse({
     largest: scan.largest().map(keyUsage),
     mostWritten: mostWritten.map(keyUsage),
     findings: findings(member, mostWritten),
@@ -124,7 +132,15 @@ function usageResponse(
     dbSizeInUse: backend.sizeInUseBytes,
     dbSizeQuota: member.state.quota.reportedQuotaBytes,
     compactRevision: Math.max(0, mvcc.compactRevision),
-  };
+  });
+  // Concatenated protobuf messages merge.
+  const chunks = [head];
+  for (let at = 0; at < rows.length; at += PREFIXES_PER_STEP) {
+    yield STEP_US;
+    const prefixes = rows.slice(at, at + PREFIXES_PER_STEP).map(prefixUsage);
+    chunks.push(encodeUsageResponse({ prefixes }));
+  }
+  return Buffer.concat([...chunks, tail]);
 }
 
 function prefixUsage(row: PrefixRow): PrefixUsageInit {
