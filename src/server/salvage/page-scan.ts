@@ -138,6 +138,8 @@ export function* scanPages(
   roots.sort(
     (a, b) =>
       isIntact(b) - isIntact(a) ||
+      // A restore resets the index, so a root from before it can have a higher one.
+      b.compactRevision - a.compactRevision ||
       b.index - a.index ||
       rank(b) - rank(a) ||
       b.buckets.size - a.buckets.size,

@@ -31,8 +31,9 @@ export interface Root {
   readonly id: number;
   readonly pages: Pages;
   readonly buckets: ReadonlyMap<string, BucketHeader>;
-  /** The applied index, and the revision of the last compaction, or 0. */
+  /** The applied index, its term and the revision of the last compaction, or 0. */
   readonly index: number;
+  readonly term: number;
   readonly compactRevision: number;
 }
 
@@ -98,7 +99,7 @@ export function readRoot(pages: Pages, page: Page): Root {
   const finishedRevision = numberAt(MetaKey.finishedCompactRev);
   const compactRevision = Math.max(finishedRevision, numberAt(MetaKey.scheduledCompactRev));
   const index = numberAt(MetaKey.consistentIndex);
-  return { id: page.id, pages, buckets, index, compactRevision };
+  return { id: page.id, pages, buckets, index, term: numberAt(MetaKey.term), compactRevision };
 }
 
 /** Returns the entries that are reachable and well-formed. */

@@ -119,7 +119,7 @@ class Salvage {
 
   *run(): Task<SalvageReport> {
     const { disk, clock } = this.#deps;
-    const { wal, database } = this.#inspection;
+    const { wal } = this.#inspection;
     const { path, lastIndex, isSuspect } = this.#options;
     this.#isEndOpen =
       findLoss(disk, this.#inspection) !== undefined || wal.tornOffset !== undefined;
@@ -127,31 +127,8 @@ class Salvage {
     const base = yield* runInSlices(clock, this.#chooseBase());
     if (base !== undefined) yield* this.#rebuild(base);
     try {
-      if (base === undefined || isSuspect || this.#position.index < lastIndex) {
-        const scan = yield* this.#scan(
-          database.path,
-          database.commits.length > 0 && !database.corruption,
-        );
-        const isIndependent =
-          base?.kind === "empty" || (base && base.commit.path !== database.path);
-        if (
-          isIndependent &&
-          database.path === memberPaths(this.#inspection.options).database &&
-          (yield* withBackend(this.#deps, path, (backend) =>
-            runInSlices(clock, contradicts(scan, backend)),
-          ))
-        ) {
-          this.#discardBase();
-          this.#doubts.notes.push(
-            "Replaying the WAL gives other data than the database has. The database is used.",
-          );
-        }
-        const { index, revision } = this.#position;
-        const hasNewerPages =
-          (scan.roots[0]?.index ?? 0) > index ||
-          scan.leaves.some(({ lastMain }) => lastMain > revision);
-        if (base === undefined || index < lastIndex || hasNewerPages) yield* this.#addPages(scan);
-      }
+      if (base === undefined || isSuspect || this.#position.index < lastIndex)
+        yield* this.#usePages(base);
     } finally {
       for (const file of this.#files) file.close();
     }
@@ -270,6 +247,29 @@ class Salvage {
 
   // Steps 2 and 3
 
+  /** The pages may know more than the result of step 1, even if that has reached the WAL's end. */
+  *#usePages(base: LocalBase | undefined): Task {
+    const { wal, database, options } = this.#inspection;
+    const { path, lastIndex } = this.#options;
+    const scan = yield* this.#scan(database.path, !database.corruption);
+    const [root] = scan.roots;
+    const isFromElsewhere = base && (base.kind === "empty" || base.commit.path !== database.path);
+    const compare = (backend: Backend) => runInSlices(this.#deps.clock, contradicts(scan, backend));
+    const isQuarantined = database.path === memberPaths(options).corrupted;
+    if (isFromElsewhere && !isQuarantined && (yield* withBackend(this.#deps, path, compare))) {
+      this.#discardBase();
+      this.#doubts.notes.push("The WAL leads to other data than the database, which is preferred.");
+    }
+    const { index, revision } = this.#position;
+    const hasMore =
+      (root?.index ?? 0) > index || scan.leaves.some((leaf) => leaf.lastMain > revision);
+    if (base === undefined || index < lastIndex || hasMore) yield* this.#addPages(scan);
+    if (root && base?.kind !== "database" && root.term > (termAt(wal, root.index) ?? Infinity)) {
+      this.#doubts.gaps.add(2, Infinity);
+      this.#doubts.notes.push("The WAL ends with entries that a later leader had overwritten.");
+    }
+  }
+
   *#scan(path: string | undefined, isWellFormed: boolean): Task<PageScan> {
     const { disk, clock, onProgress } = this.#deps;
     if (path === undefined || !disk.exists(path))
@@ -343,8 +343,8 @@ class Salvage {
       { scan, evidence, onProgress: this.#deps.onProgress },
       { backend, doubts, after: base.revision },
     );
-    const isMatch =
-      base === EMPTY && root !== undefined && copied.checksum === verifiedRecordsChecksum(root);
+    const stored = root && verifiedRecordsChecksum(root);
+    const isMatch = base === EMPTY && copied.checksum === stored;
     if (isMatch) doubts.clear();
     if (copied.count > 0 || index > base.index) {
       this.#isProven = isMatch;
@@ -392,7 +392,7 @@ class Salvage {
       for (const entry of rest) yield* applyOffline(state, backend, entry);
       if (lastIndex > index) this.#sources.push(`WAL entries ${index + 1} to ${lastIndex}`);
       this.#position = { index: backend.appliedIndex, revision: state.mvcc.currentRevision };
-      this.#isEndOpen ||= index > lastIndex;
+      this.#isEndOpen ||= index > lastIndex || copied.lastRevision > this.#position.revision;
     } else {
       const isUnexplained =
         !doubts.hasSignOfLoss &&
@@ -419,7 +419,10 @@ class Salvage {
         "The database is intact but quarantined, so it may have diverged from the other members.",
       );
     }
-    this.#secureAuth(state, evidence.suggestsAuth && !(hasAuth && isUnbroken));
+    const isGarbled =
+      index > base.index && database.commits[0]?.hasChecksums === true && stored === undefined;
+    if (isGarbled) doubts.notes.push("The users, roles, leases or members fail their checksum.");
+    this.#secureAuth(state, evidence.suggestsAuth && (isGarbled || !hasAuth || !isUnbroken));
     yield* commit(backend);
   }
 

@@ -98,6 +98,14 @@ test("a well-formed tree without checksums that has lost most keys is not believ
   assert.deepEqual((await recoverImage(image)).found, expected);
 });
 
+test("a flipped bit does not turn authentication off", async () => {
+  const image = withDatabase((bytes) => {
+    const enabled = "authEnabled\x01";
+    while (bytes.includes(enabled)) bytes.write("authEnabled\0", bytes.indexOf(enabled));
+  });
+  assert.ok((await recoverImage(image)).isAuthEnabled);
+});
+
 test("without a WAL, all keys return, but the end is open", async () => {
   const image = new Map([...intact].filter(([name]) => !segments.includes(name)));
   const { report, found, self } = await recoverImage(image);
