@@ -76,7 +76,7 @@ export function truncateName(text: string): string {
 }
 
 /** Returns an address without its port. */
-export function hostOf(remoteAddress: string): string {
+function hostOf(remoteAddress: string): string {
   return remoteAddress.slice(0, hostLength(remoteAddress));
 }
 

@@ -51,8 +51,6 @@ export const COMMAND_STEPS: readonly Step[] = [
         "n1",
         `{ etcdctl version; etcdctl help; etcdctl options; etcdctl completion bash; etcdctl runbook; } > /dev/null
         etcdctl auto-maintenance
-        etcdctl lease inspect | has /registry/pods/
-        etcdctl history --prefix /registry/ | has to-revision
         etcdctl ls /registry/pods/ | grep -c ns- | has ^499$
         etcdctl du --depth 0 | has pods/
         etcdctl history /shop/ns-0/object-0 | grep -ciE 'put|create|update' | has ^2$
@@ -60,6 +58,19 @@ export const COMMAND_STEPS: readonly Step[] = [
         etcdctl watch --prefix / --rev $((compactRevision + 1)) -w json > events &
         until grep -q "mod_revision.:$revision," events; do kill -0 $!; sleep 1; done
         rm events`,
+      ),
+    ],
+  },
+  {
+    // An operator runs these during an incident, so each must respond within two seconds.
+    name: "etcdctl-incident",
+    actions: [
+      on(
+        "n1",
+        `timeout 2 etcdctl lease inspect | has /registry/pods/
+        timeout 2 etcdctl history --prefix /registry/ | has to-revision
+        timeout 2 etcdctl history --prefix / --deletes | has /events/
+        timeout 2 etcdctl top | has 'WATCH LAG'`,
       ),
     ],
   },
