@@ -1,8 +1,11 @@
 import assert from "node:assert/strict";
+import { writeFileSync } from "node:fs";
+import { join } from "node:path";
 import { test } from "node:test";
 import { CertificateAuthority } from "../../../test/support/net/authority.ts";
 import { temporaryDirectory } from "../../../test/support/temporary-directory.ts";
-import { checkTlsFiles } from "./context.ts";
+import { checkTlsFiles, contextOptions } from "./context.ts";
+import { trialHandshake } from "./trial-handshake.ts";
 
 const root = temporaryDirectory("context");
 
@@ -24,4 +27,18 @@ test("a CA bundle without certificates is rejected", () => {
     () => checkTlsFiles({ ...one, trustedCaFile: one.keyFile, clientCertAuth: true }),
     /^Error: no certificate in /,
   );
+});
+
+test("ordering a CA bundle does not enable a CA that is commented out", async () => {
+  const retired = new CertificateAuthority(root, "retired");
+  const current = new CertificateAuthority(root, "current");
+  const trustedCaFile = join(root, "bundle.pem");
+  const tls = { ...current.issue("server"), trustedCaFile };
+  writeFileSync(trustedCaFile, retired.cert);
+  const previous = contextOptions(tls, true).trust;
+  writeFileSync(trustedCaFile, `${current.cert}\n#${retired.cert}`);
+  const server = contextOptions(tls, true, { previous });
+  const accepts = async (ca: CertificateAuthority, name: string) =>
+    (await trialHandshake(server, ca.issue(name))).clientCertError === undefined;
+  assert.deepEqual([await accepts(retired, "old"), await accepts(current, "new")], [false, true]);
 });
