@@ -54,6 +54,11 @@ const BACKUPS_TIMEOUT_MS = 8000;
  * @atLeast 65_536 An ordinary report must fit.
  */
 const MAX_REPORT_BYTES = 4 << 20;
+/**
+ * A scan of all leases or clients holds megabytes, and continues even if its caller has left.
+ * Requests for further scans are rejected.
+ */
+const MAX_DIAGNOSTIC_SCANS = 16;
 
 const REPORTS = ["hour", "day", "events", "activity", "backups", "leases"] as const;
 /** "hour" and "day" are the two windows of the time series. */
@@ -94,6 +99,7 @@ interface DiagnosticsDeps extends DiagnosticsSources {
 
 export class Diagnostics {
   readonly #deps: DiagnosticsDeps;
+  #scanCount = 0;
 
   constructor(deps: DiagnosticsDeps) {
     this.#deps = deps;
@@ -114,8 +120,19 @@ export class Diagnostics {
     credentials: Credentials,
     done: (response: LeasesResponseInit | RpcError) => void,
   ): void {
-    const task = this.#inspectLeases(request, credentials);
+    const task = attemptRpc(this.#limitScan(this.#inspectLeases(request, credentials)));
     this.#deps.tasks.serve("lease inspection", task, done, Errors.Stopped);
+  }
+
+  *#limitScan<Result>(scan: Task<Result>): Task<Result> {
+    if (this.#scanCount >= MAX_DIAGNOSTIC_SCANS)
+      throw new RpcFailure(Errors.RequestTooManyRequests);
+    this.#scanCount++;
+    try {
+      return yield* scan;
+    } finally {
+      this.#scanCount--;
+    }
   }
 
   *#inspectLeases(request: LeasesRequest, credentials: Credentials): Task<LeasesResponseInit> {
@@ -208,7 +225,7 @@ export class Diagnostics {
     const { clock, usage, events, leases } = this.#deps;
     if (report === "leases") return encodeLeaseReport(leases.records.report(leaseIds));
     if (report === "backups") return yield* this.#encodeBackups();
-    if (report === "activity") return yield* this.#encodeActivity();
+    if (report === "activity") return yield* this.#limitScan(this.#encodeActivity());
     if (report === "events") return encodeEventsResponse({ events: events.list() });
     const samples = usage.timeSeries[report];
     const endUnixMs = Math.round(clock.wallMs() - (clock.monotonicMs() - samples.lastMs));

@@ -3,6 +3,7 @@ import { test } from "node:test";
 import { TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { FakeStream } from "../../../test/support/fake-call.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
+import { Errors } from "../../wire/errors.ts";
 import {
   decodeLeasesResponse,
   encodeLeasesRequest,
@@ -138,4 +139,14 @@ test("a lock is held since its predecessor left, even if that session has queued
   send(Paths.KV.Compact, encodeCompactionRequest({ revision, physical: true }));
   const { since, sinceRequested } = inspect().contenders[0]!;
   assert.ok(sinceRequested && since!.beforeUnixMs < acquiredMs);
+});
+
+test("only a bounded number of scans of leases or clients run concurrently", () => {
+  const cluster = TestCluster.started({ size: 1 });
+  for (const path of [Paths.Admin.Leases, Paths.Admin.Activity]) {
+    const calls = Array.from({ length: 40 }, () => cluster.api(1).call(path, new Uint8Array(0)));
+    cluster.world.runFor(100);
+    assert.equal(calls.filter(({ response }) => response !== undefined).length, 16);
+    assert.equal(calls.at(-1)!.error, Errors.RequestTooManyRequests);
+  }
 });
