@@ -363,6 +363,15 @@ test("a voter's restart, pause or hung disk does not undo a transfer", () => {
   assert.equal(sites.transfers.length, 1);
 });
 
+test("slow storage that all voters share does not undo a transfer", () => {
+  const sites = new Sites({}, PREFERRED, {});
+  assert.ok(sites.cluster.until(() => sites.leader === 2));
+  sites.wait(3);
+  for (const at of [1, 2, 3]) sites.cluster.diskOf(at).syncMs = [6000, 6000];
+  sites.longestOutage(2, 25);
+  assert.deepEqual([sites.leader, sites.transfers.slice(1)], [2, []]);
+});
+
 test("any leader that cannot replicate steps down, if the others can elect another", () => {
   const sites = new Sites({}, {}, LONG_TIMEOUT);
   const { cluster } = sites;

@@ -340,7 +340,11 @@ export class LeaderPlacement {
     let hasFound = false;
     for (const { id, report, data, isDiskSlow, isDiskHung } of voters) {
       const waits = report?.waits;
-      if (waits === undefined || data === "unusable" || isDiskSlow || isDiskHung) {
+      // A disk is declared slow only after several writes, which is too late if each takes seconds.
+      const diskWaitsMs = [report?.diskHangMs ?? 0, ...(report?.walSyncMs ?? [])];
+      const hasDiskCause =
+        isDiskSlow || isDiskHung || diskWaitsMs.some((ms) => ms >= CHECK_INTERVAL_MS);
+      if (waits === undefined || data === "unusable" || hasDiskCause) {
         unhungIds.delete(id);
         continue;
       }
