@@ -88,8 +88,8 @@ for (const [path, request] of [
 
 test("streamed ranges outlive an installation that lacks their revision, until space is short", (t) => {
   const { cluster, follower, disk, send, beginInstall } = start();
-  const requests = [ALL, { ...ALL, sortOrder: SortOrder.DESCEND }].map((r) =>
-    encodeRangeRequest(r),
+  const requests = [ALL, { ...ALL, sortOrder: SortOrder.DESCEND }, { ...ALL, keysOnly: true }].map(
+    (r) => encodeRangeRequest(r),
   );
   const expected = requests.map((request) => send(Paths.KV.Range, request, new FakeUnary()));
   const calls = requests.map((request) => send(Paths.KV.Range, request, new SlowCall()));
