@@ -183,7 +183,8 @@ const STATE_TEXTS: Readonly<Record<ProbedMember["state"], string>> = {
 function membersText(probed: readonly ProbedMember[]): string {
   const lines = probed.map(({ member, state, error }) => {
     const name = `${displayName(member)} (${member.isLearner ? "learner" : "voter"})`;
-    return `  ${printable(`${name} ${STATE_TEXTS[state]}${error && `: ${error}`}`)}\n`;
+    const text = member.peerUrls.length === 0 ? "cannot be probed" : STATE_TEXTS[state];
+    return `  ${printable(`${name} ${text}${error && `: ${error}`}`)}\n`;
   });
   return lines.length === 0 ? "" : `Other members:\n${lines.join("")}`;
 }

@@ -124,11 +124,12 @@ export class Joiner {
     checkWritable(io.disk, options);
     // An identity is unused until a WAL has been created with it.
     const unused = this.#identityFile.readUnused();
-    const { database, wal } = memberPaths(options);
+    const { database, corrupted, wal } = memberPaths(options);
+    const found = [database, corrupted].find((path) => io.disk.exists(path));
     // The database may be the last copy of the data, so this member must not count as empty.
-    if (unused === undefined && io.disk.exists(database)) {
+    if (unused === undefined && found !== undefined) {
       throw new UnusableDataError(
-        `there is a database at ${database}, but no write-ahead log in ${wal}`,
+        `there is a database at ${found}, but no write-ahead log in ${wal}`,
       );
     }
     // An identity that was copied from another host must not be used here too. Otherwise save it

@@ -18,7 +18,8 @@ const READ_TIMEOUT_MS = 5000;
 /**
  *   quorum        it has just served a linearizable read
  *   no quorum     it is running, but did not serve that read
- *   unknown       something accepts connections at its URL, and has not shown what it is
+ *   unknown       something accepts connections at its URL, and has not shown what it is, or
+ *                 the URL is lost
  *   unavailable   it is unreachable, or has responded that it lacks this cluster's data
  */
 export interface ProbedMember {
@@ -42,6 +43,7 @@ function* probeMember(
   clusterId: bigint | undefined,
   member: MemberRecord,
 ): Task<ProbedMember> {
+  if (member.peerUrls.length === 0) return { member, state: "unknown", error: "its URL is lost" };
   let signOfLife: Error | undefined;
   const read = (response: PeerResponse): void => {
     const id = response.headers["x-etcd-cluster-id"];
@@ -95,6 +97,12 @@ export function findObstacle(
     return (
       `enough voting members are left for a quorum, so no write has to be lost; ${remedy} ` +
       'and see "etcdctl runbook no-leader", or fence the others first'
+    );
+  }
+  if (!ignoresUnknown && others.some(({ peerUrls }) => peerUrls.length === 0)) {
+    return (
+      "cannot tell whether the cluster has a quorum, because the URL of another member is lost; " +
+      `if it has one, ${remedy}. Otherwise fence the others, and pass --ignore-unknown-members`
     );
   }
   // One is enough, because it may have a quorum with members that this host cannot reach.

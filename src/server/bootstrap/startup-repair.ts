@@ -1,7 +1,8 @@
 // Carries out the plan for a data directory that has failed to load (damage/plan.ts).
 
+import type { Steps } from "../../base/job.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
-import type { Io, RequestNetwork } from "../../io/io.ts";
+import type { Disk, Io, RequestNetwork } from "../../io/io.ts";
 import { attempt, runInSlices, sleep, type Task } from "../../io/task.ts";
 import { DataDir, memberPaths } from "../../storage/data-dir.ts";
 import { checkUnlocked, DatabaseLockedError } from "../../storage/store.ts";
@@ -13,6 +14,7 @@ import { isProven, lastResort, nextStep, planFor } from "../damage/plan.ts";
 import { type Base, describeBase, findBases } from "../damage/rebuild.ts";
 import { rebuildInPlace, type SelfRepairDeps, trimWal } from "../damage/self-repair.ts";
 import { quarantineDataDir } from "../integrity/quarantine.ts";
+import { scanPages } from "../salvage/page-scan.ts";
 import type { MemberDeps } from "./create-member.ts";
 
 const UNLOCK_POLL_MS = 5;
@@ -101,18 +103,34 @@ function* repair(deps: StartupRepairDeps, failure: UnusableDataError): Task<stri
   );
 }
 
-function rebuild(
+function* rebuild(
   deps: SelfRepairDeps,
   inspection: Inspection,
   { bases, problem }: { readonly bases: readonly Base[]; readonly problem: string },
 ): Task<Base> {
   const { wal, members, committedIndex } = inspection;
-  return rebuildInPlace(deps, inspection, {
+  return yield* rebuildInPlace(deps, inspection, {
+    seenRevision: yield* runInSlices(deps.clock, lastRevisionInPages(deps.disk, inspection)),
     bases: bases.filter((base) => isProven(inspection, base)),
     // With peers, a damaged file is too weak a proof that an entry in this log is committed.
     index: members.length > 1 ? (wal.hardState?.commit ?? 0) : committedIndex,
     beforeInstall: () => setDatabaseAside(deps, inspection, problem),
   });
+}
+
+/** The leaves of a corrupted database may be the only trace of writes that the WAL has lost. */
+function* lastRevisionInPages(disk: Disk, { database }: Inspection): Steps<number> {
+  if (database.corruption === undefined) return 0;
+  const file = disk.open(database.path, { mode: "read" });
+  try {
+    const { leaves } = yield* scanPages(file, /* isWellFormed */ false, () => {});
+    const revisions = new Set(leaves.flatMap(({ main, lastMain }) => [main, lastMain]));
+    // Unless the damage is known to be elsewhere, the highest one may be due to a flipped bit.
+    const skipped = database.commits[0]?.appliedIndex === undefined ? 0 : 1;
+    return [...revisions].sort((left, right) => right - left)[skipped] ?? 0;
+  } finally {
+    file.close();
+  }
 }
 
 function setDatabaseAside(
@@ -140,7 +158,7 @@ function* rejoinOrGiveUp(
     new IdentityFile(io.disk, options).read()?.id;
   if (action === "recover" || options.autoJoin === undefined || memberId === undefined) {
     const named = memberId === undefined ? undefined : { memberId };
-    throw new UnusableDataError(problem, nextStep({ action }, { options, ids: named }));
+    throw new UnusableDataError(problem, nextStep({ action }, { options, ids: named, members }));
   }
   log.warn("this member cannot vote under its ID again, and will join under a new one", {
     error: problem,

@@ -14,6 +14,7 @@ import type { Disk } from "../../io/io.ts";
 import { idText } from "../../state/members.ts";
 import { type DataDirOptions, memberPaths } from "../../storage/data-dir.ts";
 import { Records } from "../../storage/local-record-table.ts";
+import { parseSnapName, snapshotDbFileName } from "../../storage/snapshot/snapshots.ts";
 import { reachFrom, termAt } from "../../storage/wal/scan.ts";
 import { hasWal } from "../../storage/wal/segment.ts";
 import { type Inspection, lastAppliedIndex, readOwnRecord } from "./inspection.ts";
@@ -116,9 +117,23 @@ export function findLoss(disk: Disk, inspection: Inspection): Damage | undefined
   if (committedIndex > wal.lastIndex) {
     return { path, problem: `entries up to ${committedIndex} are committed, but ${ends}` };
   }
+  const snapIndex = lastSnapFileIndex(disk, inspection);
+  if (snapIndex > wal.lastIndex && findUnusableDatabase(disk, inspection) !== undefined) {
+    return { path, problem: `there is a .snap file for entry ${snapIndex}, but ${ends}` };
+  }
   const acknowledged = readOwnRecord(disk, inspection, Records.lostEntries) ?? 0;
   if (acknowledged <= wal.lastIndex) return undefined;
   return { path, problem: lostEntriesProblem(acknowledged, wal.lastIndex) };
+}
+
+/** Ignores the files that a leader or a recovery may have supplied, which precede their record. */
+function lastSnapFileIndex(disk: Disk, { options, members }: Inspection): number {
+  const { snap } = memberPaths(options);
+  const names = members.length === 1 && disk.isDirectory(snap) ? disk.list(snap) : [];
+  return names
+    .map((name) => parseSnapName(name)?.index ?? 0)
+    .filter((index) => !names.includes(snapshotDbFileName(index)))
+    .reduce((highest, index) => Math.max(highest, index), 0);
 }
 
 export function lostEntriesProblem(acknowledgedIndex: number, lastIndex: number): string {
@@ -174,7 +189,10 @@ export function nextStep(
   {
     options,
     ids,
-  }: { readonly options: DataDirOptions; readonly ids: { readonly memberId: bigint } | undefined },
+    members,
+  }: Pick<Inspection, "options" | "members"> & {
+    readonly ids: { readonly memberId: bigint } | undefined;
+  },
 ): string {
   const start = "start the member with --auto-repair, which is the default; it then";
   switch (plan.action) {
@@ -193,6 +211,9 @@ export function nextStep(
     case "recover": {
       const walFlag = options.walDir === undefined ? "" : ` --wal-dir ${shellWord(options.walDir)}`;
       const command = `etcdutl recover --data-dir ${shellWord(options.dataDir)}${walFlag}`;
+      // Another member may have the acknowledged writes that this one has lost.
+      if (members.length > 1)
+        return `run "${command}" on the member with the best data; ${RUNBOOK}`;
       return `run "${command}", which shows what it can save before it changes anything; ${RUNBOOK}`;
     }
   }

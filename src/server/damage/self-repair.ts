@@ -31,6 +31,8 @@ interface RebuildGoal {
   readonly bases: readonly Base[];
   /** A committed index that is not before the WAL's newest snapshot. */
   readonly index: number;
+  /** A revision that the member is known to have reached, and that the WAL must account for. */
+  readonly seenRevision?: number;
   /** Called just before the result becomes the database. The directory must then be quarantined. */
   readonly beforeInstall: (base: Base) => void;
 }
@@ -42,7 +44,7 @@ interface RebuildGoal {
 export function* rebuildInPlace(
   deps: SelfRepairDeps,
   inspection: Inspection,
-  { bases, index, beforeInstall }: RebuildGoal,
+  { bases, index, seenRevision = 0, beforeInstall }: RebuildGoal,
 ): Task<Base> {
   const { disk, clock, log, options, dataDir } = deps;
   if (bases.length === 0)
@@ -76,6 +78,12 @@ export function* rebuildInPlace(
       if (result instanceof Error) failures.push(`${name}: ${result.message}`);
       else if (result.index < index)
         failures.push(`${name}: the WAL lacks entry ${result.index + 1}`);
+      // Each remaining entry creates at most one revision.
+      else if (
+        result.revision + Math.max(0, inspection.wal.lastIndex - result.index) <
+        seenRevision
+      )
+        throw new Error(`its pages have revision ${seenRevision}, which the WAL has lost`);
       else {
         dataDir.records.write(Records.rebuilds, [...recent, Math.round(clock.wallMs())]);
         beforeInstall(base);

@@ -153,10 +153,11 @@ export class Repair {
   #describeFailure({ message }: Error): string {
     if (this.#rebuildError === "") return message;
     const { raft, options, memberId } = this.#deps;
+    const members = this.#deps.members.all();
     const action = raft.lead === 0n ? "recover" : "replace";
     return (
       `${message}, and the database cannot be rebuilt (${this.#rebuildError}). If that cannot be ` +
-      `fixed, stop this member and ${nextStep({ action }, { options, ids: { memberId } })}`
+      `fixed, stop this member and ${nextStep({ action }, { options, ids: { memberId }, members })}`
     );
   }
 

@@ -26,7 +26,8 @@ export interface SalvageReport {
   /**
    *   exact        checksums prove that this is the state after entry `index`, and nothing in the
    *                files points to a later entry
-   *   unverified   likewise, but it rests on a database that etcd wrote without checksums
+   *   unverified   likewise, but it rests on a database that etcd wrote without checksums, or on
+   *                a snapshot that may be another cluster's
    *   inexact      a key may be wrong if it is in `keys`, or was changed in one of the `gaps`
    */
   readonly verdict: "exact" | "unverified" | "inexact";

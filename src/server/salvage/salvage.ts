@@ -106,6 +106,8 @@ class Salvage {
   #sources: string[] = [];
   /** True while checksums cover everything in the new database. */
   #isProven = false;
+  /** True if the base is the operator's snapshot, and no checksum ties it to this history. */
+  #mayBeForeign = false;
   /** The last entry in the new database, and the last revision that kept its number. */
   #position = EMPTY;
   /** True if there may have been changes after `#position`. */
@@ -142,7 +144,8 @@ class Salvage {
       doubts.gaps.add(revision + 1, Infinity);
       doubts.notes.push("The last changes to users, roles, leases and members may be lost too.");
     }
-    const verdict = doubts.hasSignOfLoss ? "inexact" : this.#isProven ? "exact" : "unverified";
+    const isProven = this.#isProven && !this.#mayBeForeign;
+    const verdict = doubts.hasSignOfLoss ? "inexact" : isProven ? "exact" : "unverified";
     if (verdict !== "inexact") doubts.clear();
     if (doubts.unlisted.size > 0) {
       doubts.gaps.add(2, Infinity);
@@ -151,6 +154,11 @@ class Salvage {
     if (verdict !== "exact" && !this.#isProven) {
       doubts.notes.push(
         "No checksum covers the data that is older than the WAL, so a changed byte in it would go unnoticed.",
+      );
+    }
+    if (this.#mayBeForeign) {
+      doubts.notes.push(
+        "Nothing proves that the snapshot is from this cluster, and not from another with the same IDs.",
       );
     }
     const { keys, gaps, notes } = doubts;
@@ -227,6 +235,9 @@ class Salvage {
     });
     this.#position = isOverwritten ? { ...rebuilt, index: this.#options.lastIndex } : rebuilt;
     this.#isEndOpen ||= isOverwritten;
+    // A cluster that was restored or created again has the same IDs, indexes and terms.
+    this.#mayBeForeign =
+      commit !== undefined && commit.path === snapshotPath && !rebuilt.matchesChecksum;
     this.#isProven = (commit?.hasChecksums ?? true) || rebuilt.matchesChecksum;
     if (commit !== undefined) {
       const name = commit.path === snapshotPath ? "the snapshot" : commit.path;
@@ -242,7 +253,7 @@ class Salvage {
     this.#deps.disk.remove(this.#options.path);
     this.#position = EMPTY;
     this.#sources = [];
-    this.#isProven = false;
+    this.#isProven = this.#mayBeForeign = false;
   }
 
   // Steps 2 and 3

@@ -4,6 +4,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
+import { MemoryDisk } from "../../../src/io/memory-disk.ts";
+import { toPromise } from "../../../src/io/task.ts";
+import { findObstacle, probeMembers } from "../../../src/server/bootstrap/quorum-probe.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
 import { DATABASE } from "../../simulation/corruption.ts";
 import {
@@ -38,7 +41,7 @@ class Outage {
   /** Why members have exited, by number. */
   readonly errors = new Map<number, string>();
   /** Member 1's files after the first few writes. */
-  #early: Image | undefined;
+  early: Image | undefined;
 
   constructor(
     config: ConstructorParameters<typeof TestCluster>[0],
@@ -53,7 +56,7 @@ class Outage {
       cluster.put(cluster.leader!, `k${n}`, valueAt(n));
       assert.ok(cluster.awaitResponses());
       if (n % 10 === 0) cluster.world.runFor(config.archive ? 6000 : 200);
-      if (n === 10) this.#early = imageOf(cluster.diskOf(1));
+      if (n === 10) this.early = imageOf(cluster.diskOf(1));
     }
     // The WAL is purged every 30 s.
     cluster.world.runFor(config.options?.maxWals === 1 ? 61_000 : 500);
@@ -75,7 +78,7 @@ class Outage {
       return [bytes, bytes.lastIndexOf(marker) + 1];
     };
     // Free pages may have copies of the value.
-    do FAULTS[name]({ image, aim, history: [this.#early!], random: disk.random });
+    do FAULTS[name]({ image, aim, history: [this.early!], random: disk.random });
     while (/db-(bit|page)/.test(name) && image.get(DATABASE)!.includes(marker));
     writeImage(disk, image);
   }
@@ -332,3 +335,68 @@ for (const autoJoin of [true, false]) {
     assert.match(await outage.start(), expected);
   });
 }
+
+/** Loses the WAL's later writes without a torn record, as a disk that ignores flushes does. */
+function revertWal(outage: Outage, change: (image: Image) => unknown): void {
+  const disk = outage.cluster.diskOf(1);
+  const image = imageOf(disk);
+  for (const path of segmentsOf(image)) image.delete(path);
+  for (const path of segmentsOf(outage.early!)) image.set(path, outage.early!.get(path)!);
+  change(image);
+  writeImage(disk, image);
+  outage.cluster.checks.beginHistory();
+}
+
+test("a rebuild does not drop writes that only the database's pages still have", async () => {
+  const outage = new Outage({ size: 1, options: { snapshotCount: 1000 } });
+  revertWal(outage, (image) => image.get(DATABASE)!.fill(0, 0, 8192));
+  assert.match(await outage.start(), /etcdutl recover/);
+  await runRecover(outage.cluster, 1);
+  assert.equal(await outage.start(), "serves");
+});
+
+test("a .snap file proves that a single member's WAL has lost its end", async () => {
+  const outage = new Outage({ size: 1 });
+  revertWal(outage, (image) => image.get(DATABASE)!.fill(0));
+  assert.match(await outage.start(), /etcdutl recover/);
+  assert.equal((await runRecover(outage.cluster, 1)).report.verdict, "inexact");
+});
+
+test("a quarantined member without its WAL does not start a new cluster", async () => {
+  const outage = new Outage({ size: 1, options: { walDir: "/wal" } });
+  const disk = outage.cluster.diskOf(1);
+  disk.rename(DATABASE, `${DATABASE}.corrupted`);
+  disk.rename("/wal", "/unmounted");
+  assert.match(await outage.start(), /mount the volume that holds \/wal/);
+  disk.rename("/unmounted", "/wal");
+  assert.equal(await outage.start(), "serves");
+});
+
+test("a snapshot of an earlier cluster with the same IDs gives no exact result", async () => {
+  const earlier = TestCluster.started({ size: 1 });
+  earlier.putMany(earlier.leader!, KEY_COUNT - 5);
+  assert.ok(earlier.awaitResponses());
+  earlier.stop(1);
+  const snapshot = new MemoryDisk().open("/snapshot", { mode: "create" });
+  snapshot.writeBlocking(imageOf(earlier.diskOf(1)).get(DATABASE)!, 0);
+  const outage = new Outage({ size: 1, options: PURGED });
+  outage.damage("db-missing");
+  const { report } = await runRecover(outage.cluster, 1, { snapshot });
+  assert.equal(report.verdict, "unverified");
+  assert.match(report.notes.join(), /snapshot is from this cluster/);
+});
+
+test("recover does not take members whose URLs are lost for dead", async () => {
+  const outage = new Outage({ size: 3, options: PURGED });
+  outage.damage("db-missing");
+  outage.damage("snap-empty");
+  const plan = await runRecover(outage.cluster, 1);
+  const probed = await toPromise(probeMembers({ request: () => assert.fail() }, plan));
+  assert.match(findObstacle(plan, probed) ?? "", /cannot tell whether the cluster has a quorum/);
+});
+
+test("one of two members is not told to recover from its own damaged files", async () => {
+  const outage = new Outage({ size: 2 });
+  outage.damage("wal-empty");
+  assert.match(await outage.start(), /on the member with the best data/);
+});
