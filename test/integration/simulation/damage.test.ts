@@ -400,3 +400,13 @@ test("one of two members is not told to recover from its own damaged files", asy
   outage.damage("wal-empty");
   assert.match(await outage.start(), /on the member with the best data/);
 });
+
+test("the database's checksum proves that a snapshot is from this cluster", async () => {
+  const outage = new Outage({ size: 1 }, (cluster) => {
+    restoreMember(cluster.world, cluster.node(1).machine, backupOf(20), cluster.optionsOf(1));
+  });
+  const snapshot = new MemoryDisk().open("/snapshot", { mode: "create" });
+  snapshot.writeBlocking(outage.early!.get(DATABASE)!, 0);
+  outage.damage("db-bit");
+  assert.equal((await runRecover(outage.cluster, 1, { snapshot })).report.verdict, "exact");
+});

@@ -92,7 +92,7 @@ describe("a corrupted WAL", () => {
             harmless++;
           } catch (error) {
             if (!(error instanceof WalError)) throw error;
-            assert.match(error.message, /etcdctl member remove/);
+            assert.match(error.message, /etcdutl doctor/);
           }
           disk.flipBit(path, bit);
         }
@@ -126,7 +126,7 @@ describe("a corrupted WAL", () => {
         assert.ok(error.offset! > 100 && error.offset! <= 300, `${error.offset}`);
         assert.match(
           error.message,
-          /^write-ahead log \/w\/0{16}-0{16}\.wal at byte \d+: record checksum mismatch \(walpb: crc mismatch\); \w/,
+          /^write-ahead log \/w\/0{16}-0{16}\.wal at byte \d+: record checksum mismatch \(walpb: crc mismatch\); "etcdutl doctor"/,
         );
         return true;
       },
