@@ -26,6 +26,7 @@ import { guardIncarnation } from "../cluster/incarnation.ts";
 import { type ClusterSubsystem, createCluster } from "../cluster/subsystem.ts";
 import type { MemberCore } from "../core.ts";
 import { handleLostEntries } from "../damage/lost-entries.ts";
+import { quarantineFallback } from "../damage/quarantine-fallback.ts";
 import { createDiskHealth } from "../disk/subsystem.ts";
 import type { ProcessStats } from "../health/resources.ts";
 import { createHealth, type HealthSubsystem } from "../health/subsystem.ts";
@@ -175,7 +176,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     snapshots: () => snapshots,
     isRepairing,
     restoredChecksum: booted.restoredChecksum,
-    openBackups: deps.openBackups,
+    fallback: quarantineFallback({ ...core, openBackups: deps.openBackups }),
     successor: () => placement.immediateSuccessor(),
     stopServices: () => lifecycle.stopServices(),
   });

@@ -17,24 +17,14 @@
 // If no peer can help, the member tries to rebuild the database from its own WAL instead.
 
 import { assert } from "../../base/assert.ts";
-import { type Network, removeQuietly } from "../../io/io.ts";
+import type { Logger } from "../../base/log.ts";
+import { type Clock, type Disk, type Network, removeQuietly } from "../../io/io.ts";
 import { PeerError } from "../../io/peer-error.ts";
-import {
-  attempt,
-  Condition,
-  race,
-  runInSlices,
-  sleep,
-  type Task,
-  type TaskScope,
-} from "../../io/task.ts";
+import { attempt, Condition, race, sleep, type Task, type TaskScope } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { idText, type Members } from "../../state/members.ts";
+import type { DataDir } from "../../storage/data-dir.ts";
 import type { SnapshotMetadata } from "../../wire/generated/messages/raft.ts";
-import { inspect } from "../damage/inspection.ts";
-import { isProven, nextStep } from "../damage/plan.ts";
-import { findBases } from "../damage/rebuild.ts";
-import { rebuildInPlace, type SelfRepairDeps } from "../damage/self-repair.ts";
 import { callPeer, type IncomingCall } from "../peer-rpc.ts";
 import type { LogSnapshots } from "../snapshots/log-snapshots.ts";
 import type { SnapshotSender } from "../snapshots/sender.ts";
@@ -51,10 +41,23 @@ const ATTEMPTS_BEFORE_REBUILD = 5;
 /** A rebuild reads all files, but may succeed later if a backup or disk space was unavailable. */
 const REBUILD_RETRY_MS = 300_000;
 
-interface RepairDeps extends SelfRepairDeps {
+export interface RepairFallback {
+  /**
+   * Replaces the database with one that is rebuilt from the WAL. First calls `recordCopy` if the
+   * result rests on another member's data. @throws Error with the reason why that is impossible
+   */
+  rebuild(recordCopy: (index: number) => void): Task;
+  /** Returns what the operator should do otherwise. */
+  nextStep(): string;
+}
+
+interface RepairDeps {
+  readonly clock: Clock;
   readonly tasks: TaskScope;
-  /** The placeholder. */
-  readonly backend: { readonly appliedIndex: number };
+  readonly disk: Disk;
+  readonly log: Logger;
+  readonly dataDir: DataDir;
+  readonly fallback: RepairFallback;
   readonly network: Pick<Network, "request">;
   readonly raft: Pick<Raft, "lead" | "isEntryDurable">;
   readonly members: Members;
@@ -124,40 +127,22 @@ export class Repair {
 
   /** Returns true if the database has been replaced. Snapshot records must be suspended. */
   *#rebuildIfDue(failedAttempts: number): Task<boolean> {
-    const { clock, members, dataDir } = this.#deps;
+    const { clock, members, dataDir, fallback, provenance, memberId } = this.#deps;
     const isEarly = members.all().length > 1 && failedAttempts < ATTEMPTS_BEFORE_REBUILD;
     if (isEarly || clock.monotonicMs() < this.#nextRebuildMs) return false;
-    const error = yield* attempt(this.#rebuild());
+    const error = yield* attempt(
+      fallback.rebuild((index) => provenance.recordCopy(memberId, index)),
+    );
     if (error instanceof Error) this.#rebuildError = error.message;
     this.#nextRebuildMs = clock.monotonicMs() + REBUILD_RETRY_MS;
     return !dataDir.isQuarantined;
   }
 
-  *#rebuild(): Task {
-    const { disk, clock, options, backend, provenance, memberId } = this.#deps;
-    if (options.autoRepair === false) throw new Error("--auto-repair is off");
-    // The WAL may be growing, but the entries up to this index are durable and committed.
-    const index = backend.appliedIndex;
-    const inspection = yield* runInSlices(clock, inspect(disk, options));
-    const bases = yield* runInSlices(clock, findBases(disk, inspection));
-    yield* rebuildInPlace(this.#deps, inspection, {
-      index,
-      bases: bases.filter((base) => isProven(inspection, base, index)),
-      beforeInstall: ({ kind }) => {
-        // Continuous backup may have used another member's files.
-        if (kind === "backup") provenance.recordCopy(memberId, index);
-      },
-    });
-  }
-
   #describeFailure({ message }: Error): string {
     if (this.#rebuildError === "") return message;
-    const { raft, options, memberId } = this.#deps;
-    const members = this.#deps.members.all();
-    const action = raft.lead === 0n ? "recover" : "replace";
     return (
       `${message}, and the database cannot be rebuilt (${this.#rebuildError}). If that cannot be ` +
-      `fixed, stop this member and ${nextStep({ action }, { options, ids: { memberId }, members })}`
+      `fixed, stop this member and ${this.#deps.fallback.nextStep()}`
     );
   }
 

@@ -6,7 +6,6 @@ import type { KeyValueHash } from "../../state/mvcc/hash.ts";
 import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
 import type { InternalWriter } from "../admission/internal-write.ts";
 import type { MemberCore } from "../core.ts";
-import type { SelfRepairDeps } from "../damage/self-repair.ts";
 import type { ReplicationSubsystem } from "../replication/subsystem.ts";
 import type { SnapshotSubsystem } from "../snapshots/subsystem.ts";
 import type { ChecksumSample } from "./checksum-history.ts";
@@ -15,7 +14,7 @@ import { CorruptionCheck } from "./corruption-check.ts";
 import { hashKv } from "./hash-kv.ts";
 import { Provenance } from "./provenance.ts";
 import { Quarantine } from "./quarantine.ts";
-import { Repair } from "./repair.ts";
+import { Repair, type RepairFallback } from "./repair.ts";
 import { Scrubber } from "./scrubber.ts";
 
 export interface IntegritySubsystem {
@@ -43,7 +42,7 @@ interface IntegritySubsystemDeps {
   /** True if the member was started on a placeholder database. */
   readonly isRepairing: boolean;
   readonly restoredChecksum: ChecksumSample | undefined;
-  readonly openBackups: SelfRepairDeps["openBackups"];
+  readonly fallback: RepairFallback;
   readonly successor: () => bigint | undefined;
   readonly stopServices: () => void;
 }
@@ -53,7 +52,7 @@ export function createIntegrity(
   deps: IntegritySubsystemDeps,
 ): IntegritySubsystem {
   const { options, random, dataDir, raft } = core;
-  const { snapshots, isRepairing, successor, stopServices, openBackups } = deps;
+  const { snapshots, isRepairing, successor, stopServices, fallback } = deps;
   const quarantine = new Quarantine({
     ...core,
     tickMs: options.tickMs,
@@ -87,7 +86,7 @@ export function createIntegrity(
     intervalMs: options.scrubIntervalMs,
   });
   const repair = isRepairing
-    ? new Repair({ ...core, snapshots: () => snapshots().log, provenance, openBackups })
+    ? new Repair({ ...core, snapshots: () => snapshots().log, provenance, fallback })
     : undefined;
   return {
     consistency,
