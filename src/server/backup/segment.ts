@@ -23,7 +23,10 @@ import { isGzip } from "../../storage/backup/compression.ts";
 const MAGIC = Buffer.from("quorate segment 1\n");
 const ENTRY_HEADER_BYTES = 25;
 const DIGEST_BYTES = 32;
-/** Each chunk is hashed when it is full, which takes less than 1 ms. */
+/**
+ * Each chunk is hashed when it is full, which takes less than 1 ms.
+ * @atLeast 64 A merge expects the whole magic in the first chunk.
+ */
 const CHUNK_BYTES = 256 << 10;
 /** Copying and hashing run at this speed or faster. */
 const BYTES_PER_US = 256;
