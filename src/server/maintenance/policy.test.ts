@@ -420,3 +420,14 @@ test("for any input, protected history is kept and every action reclaims space",
     { numRuns: 2000 },
   );
 });
+
+test("a retention that is cut short keeps some history, even if live data nearly fills the quota", () => {
+  const sizes = {
+    fileBytes: 98 * MB,
+    inUseBytes: 98 * MB,
+    liveBytes: 86 * MB,
+    historyBytes: 12 * MB,
+  };
+  const decision = decide({ ...idle, ...sizes, retainedRevision: 0 });
+  assert.equal(decision.action === "compact" && decision.revision, 5000);
+});

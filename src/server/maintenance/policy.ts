@@ -221,7 +221,10 @@ function decideRetentionCut(inputs: PolicyInputs): Decision | undefined {
   const minGainBytes = MIN_COMPACTION_GAIN * quotaBytes;
   const minRevision = revisionToReclaim(inputs, minGainBytes);
   if (historyBytes < minGainBytes || retainedRevision >= minRevision) return undefined;
-  const target = revisionToReclaim(inputs, inUseBytes - RETENTION_TARGET * quotaBytes);
+  // If live data alone is near the target, reaching it would discard all history.
+  const maxBytes = inputs.isNoSpace ? historyBytes : Math.max(minGainBytes, historyBytes / 2);
+  const excessBytes = inUseBytes - RETENTION_TARGET * quotaBytes;
+  const target = revisionToReclaim(inputs, Math.min(excessBytes, maxBytes));
   const cause = `${percent(usage)} of the quota is in use`;
   const decision = urgentCompaction(inputs, cause, target, minRevision);
   return decision.revision > inputs.compactRevision ? decision : undefined;
