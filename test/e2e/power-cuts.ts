@@ -149,6 +149,7 @@ for (const name of writers.split(",")) {
       }
     }
     await writer.stop();
+    console.log(`${name}: ${number + 1} of ${MEMBER_COUNT} members done`, JSON.stringify(counts));
     rmSync(join(root, "writer"), { recursive: true });
   }
 }
