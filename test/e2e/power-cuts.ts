@@ -20,7 +20,7 @@ import { stockBinaries } from "../../tools/stock.ts";
 import { SimRandom } from "../simulation/sim-random.ts";
 import { cutPower, type Image, writeImage } from "../support/damage/images.ts";
 import { fuzzOnce } from "../support/damage/offline.ts";
-import { FAST_FLAGS, ROOT_USER, Writer } from "../support/damage/writer.ts";
+import { FAST_FLAGS, ROOT_LOGIN, Writer } from "../support/damage/writer.ts";
 import { MemberProcess, memberFlags, OUR_ETCD } from "../support/member-process.ts";
 import { freePorts } from "../support/ports.ts";
 import { runRecoverCommand } from "../support/recover-command.ts";
@@ -50,7 +50,7 @@ async function serve(program: string): Promise<Map<string, string>> {
     endpoint: `127.0.0.1:${ports.client}`,
     logPath: `${dataDir}.log`,
   });
-  const client = new Client({ endpoints: [member.endpoint], ...ROOT_USER });
+  const client = new Client({ endpoints: [member.endpoint], ...ROOT_LOGIN });
   try {
     // etcd neither exits nor serves if its database is ahead of its WAL.
     await within(

@@ -258,6 +258,13 @@ export class Recovery {
     backend.resetApplied(index, term);
     yield* commit(backend);
 
+    const backup = localRecordsOf(disk, this.#options).read(Records.lastBackup);
+    if (report.verdict === "inexact" && backup !== undefined && !this.#options.snapshot) {
+      doubts.push(
+        `This member has backups, such as ${backup}, which may have what is missing. To use ` +
+          'them, run "etcdutl backup restore --output FILE", and pass --snapshot FILE here.',
+      );
+    }
     const alarms = new Alarms(backend);
     alarms.restore();
     const isIntact = diagnosis.action === "start" && database.commits[0]?.hasChecksums === true;

@@ -12,6 +12,7 @@
 // leave a well-formed tree with the wrong contents. Steps 2 and 3 check it against the WAL instead.
 
 import { dirname } from "node:path/posix";
+import { CorruptionError } from "../../base/corruption-error.ts";
 import { countOf } from "../../base/english.ts";
 import type { Steps } from "../../base/job.ts";
 import type { File } from "../../io/io.ts";
@@ -24,6 +25,7 @@ import { checkDiskSpace } from "../../storage/disk-space.ts";
 import { Bucket, MetaKey, readRevision } from "../../storage/schema.ts";
 import type { WalEntry } from "../../storage/wal/record.ts";
 import { reachFrom, readEntries, termAt } from "../../storage/wal/scan.ts";
+import { ProtoError } from "../../wire/protobuf/reader.ts";
 import { applyOffline } from "../backup/replayer.ts";
 import { type Commit, type Inspection, readCommits, verifyCommit } from "../damage/inspection.ts";
 import { findLoss } from "../damage/plan.ts";
@@ -126,8 +128,16 @@ class Salvage {
     this.#isEndOpen =
       findLoss(disk, this.#inspection) !== undefined || wal.tornOffset !== undefined;
     disk.remove(path);
-    const base = yield* runInSlices(clock, this.#chooseBase());
-    if (base !== undefined) yield* this.#rebuild(base);
+    let base = yield* runInSlices(clock, this.#chooseBase());
+    try {
+      if (base !== undefined) yield* this.#rebuild(base);
+    } catch (error) {
+      // A database can pass its verification and still have contents that cannot be loaded.
+      if (![CorruptionError, ProtoError, SyntaxError].some((kind) => error instanceof kind))
+        throw error;
+      this.#discardBase();
+      base = undefined;
+    }
     try {
       if (base === undefined || isSuspect || this.#position.index < lastIndex)
         yield* this.#usePages(base);

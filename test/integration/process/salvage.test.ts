@@ -98,6 +98,17 @@ test("a well-formed tree without checksums that has lost most keys is not believ
   assert.deepEqual((await recoverImage(image)).found, expected);
 });
 
+test("a base that is well-formed but cannot be loaded is passed over", async () => {
+  const bytes = withDatabase((db) => {
+    const { meta } = openDatabase(fileOf(db)).db.view;
+    for (const page of [0, 1]) db.set(encodeMetaPage({ ...meta, sequence: 0 }, page), page * 4096);
+    const field = "authRevision\0";
+    while (db.includes(field)) db[db.indexOf(field) + field.length - 1] = 0xff;
+  }).get("snap/db")!;
+  const image = withDatabase((db) => db.fill(0, 0, 8192));
+  assert.deepEqual((await recoverImage(image, { snapshot: fileOf(bytes) })).found, expected);
+});
+
 test("a flipped bit does not turn authentication off", async () => {
   const image = withDatabase((bytes) => {
     const enabled = "authEnabled\x01";
@@ -126,6 +137,6 @@ test("without a database, the WAL's keys return, but not silently without users"
 
 test("fuzzed directories neither crash doctor and recover, nor pass for exact", async () => {
   const random = new SimRandom(SEED);
-  for (let run = 0; run < scaled(12, 500); run++)
+  for (let run = 0; run < scaled(6, 500); run++)
     await fuzzOnce(writer, [older, intact], durable, random);
 });

@@ -13,7 +13,7 @@ import { freePorts } from "../ports.ts";
 import { until } from "../until.ts";
 import { type Image, readImage } from "./images.ts";
 
-export const ROOT_USER = { username: "root", password: "secret" };
+export const ROOT_LOGIN = { username: "root", password: "secret", dialTimeoutMs: 30_000 };
 export const FAST_FLAGS: readonly string[] = [
   "--heartbeat-interval=10",
   "--election-timeout=100",
@@ -54,7 +54,7 @@ export class Writer {
     const { program, dataDir, random, keyCount, isAged } = options;
     const member = await MemberProcess.start(program, dataDir, await freePorts(), FAST_FLAGS);
     const { auth } = member.client;
-    await auth.userAdd({ name: "root", password: ROOT_USER.password });
+    await auth.userAdd({ name: "root", password: ROOT_LOGIN.password });
     await auth.userGrantRole({ user: "root", role: "root" });
     await auth.authEnable();
     const writer = new Writer(member, dataDir, random, keyCount);
@@ -69,7 +69,7 @@ export class Writer {
     this.#dataDir = dataDir;
     this.#random = random;
     this.#keyCount = keyCount;
-    this.#client = new Client({ endpoints: [member.endpoint], ...ROOT_USER });
+    this.#client = new Client({ endpoints: [member.endpoint], ...ROOT_LOGIN });
   }
 
   async work(requestCount: number): Promise<void> {
