@@ -286,7 +286,7 @@ class Scanner {
     if (!this.#holes.has(sequence)) this.#holes.set(sequence, error);
     this.#isVoteKnown = this.#isLastIndexKnown = false;
     this.#openRun = undefined;
-    // The marks of a restore follow the entries of term 1.
+    // The vote that marks a restore follows the entries of term 1.
     if (this.#runs.at(-1)?.term === 1) this.#mayBeRestored = true;
   }
 
@@ -357,7 +357,6 @@ class Scanner {
 
   #addSnapshot(snapshot: WalSnapshot, { firstIndex }: SegmentName): void {
     this.#snapshots.push(snapshot);
-    if (snapshot.term === 1) this.#mayBeRestored = true;
     this.#uncommittedSnapshot = snapshot;
     this.#applySnapshotIfCommitted();
     // `Wal.resetToSnapshot` has written this header.
