@@ -24,6 +24,7 @@ import { V2DataError } from "../../server/bootstrap/v2-data.ts";
 import { type Inspection, inspect, lastAppliedIndex } from "../../server/damage/inspection.ts";
 import { lastResort, nextStep, planFor } from "../../server/damage/plan.ts";
 import { findBases } from "../../server/damage/rebuild.ts";
+import { lastRevisionInPages } from "../../server/salvage/page-scan.ts";
 import { membersFromWal } from "../../server/snapshots/logged-members.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
 import { idText, Members } from "../../state/members.ts";
@@ -216,7 +217,8 @@ async function runChecks(
   }
   await session.awaitUnlocked(paths.database);
   const inspection = Job.runSync(inspect(disk, options));
-  const plan = Job.runSync(planFor(disk, inspection));
+  const seenRevision = Job.runSync(lastRevisionInPages(disk, inspection));
+  const plan = Job.runSync(planFor(disk, inspection, seenRevision));
   const step = plan.action === "start" ? { action: lastResort(inspection) } : plan;
   const report = new Report(nextStep(step, inspection));
   if (plan.action !== "start") report.corrupted(plan.path, plan.problem);

@@ -1,8 +1,7 @@
 // Carries out the plan for a data directory that has failed to load (damage/plan.ts).
 
-import type { Steps } from "../../base/job.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
-import type { Disk, Io, RequestNetwork } from "../../io/io.ts";
+import type { Io, RequestNetwork } from "../../io/io.ts";
 import { attempt, runInSlices, sleep, type Task } from "../../io/task.ts";
 import { DataDir, memberPaths } from "../../storage/data-dir.ts";
 import { checkUnlocked, DatabaseLockedError } from "../../storage/store.ts";
@@ -14,7 +13,7 @@ import { isProven, lastResort, nextStep, planFor } from "../damage/plan.ts";
 import { type Base, describeBase, findBases } from "../damage/rebuild.ts";
 import { rebuildInPlace, type SelfRepairDeps, trimWal } from "../damage/self-repair.ts";
 import { quarantineDataDir } from "../integrity/quarantine.ts";
-import { scanPages } from "../salvage/page-scan.ts";
+import { lastRevisionInPages } from "../salvage/page-scan.ts";
 import type { MemberDeps } from "./create-member.ts";
 
 const UNLOCK_POLL_MS = 5;
@@ -63,7 +62,8 @@ function* repair(deps: StartupRepairDeps, failure: UnusableDataError): Task<stri
   const { disk, clock } = io;
   log.warn("failed to load the data directory; inspecting it", { error: failure.problem });
   const inspection = yield* runInSlices(clock, inspect(disk, options));
-  const plan = yield* runInSlices(clock, planFor(disk, inspection));
+  const seenRevision = yield* runInSlices(clock, lastRevisionInPages(disk, inspection));
+  const plan = yield* runInSlices(clock, planFor(disk, inspection, seenRevision));
   if (plan.action === "start") {
     // Each file is intact, but they may not belong together. It is unknown which one is right.
     const action = lastResort(inspection);
@@ -93,7 +93,7 @@ function* repair(deps: StartupRepairDeps, failure: UnusableDataError): Task<stri
   // A quarantined member gets here if it cannot tell who its peers are.
   const bases =
     plan.action === "rebuild" ? plan.bases : yield* runInSlices(clock, findBases(disk, inspection));
-  const base = yield* attempt(rebuild(repairDeps, inspection, { bases, problem }));
+  const base = yield* attempt(rebuild(repairDeps, inspection, { bases, problem, seenRevision }));
   if (!(base instanceof Error))
     return `the database was rebuilt from ${describeBase(base)} and the WAL`;
   return yield* rejoinOrGiveUp(
@@ -106,31 +106,20 @@ function* repair(deps: StartupRepairDeps, failure: UnusableDataError): Task<stri
 function* rebuild(
   deps: SelfRepairDeps,
   inspection: Inspection,
-  { bases, problem }: { readonly bases: readonly Base[]; readonly problem: string },
+  {
+    bases,
+    problem,
+    seenRevision,
+  }: { bases: readonly Base[]; problem: string; seenRevision: number },
 ): Task<Base> {
   const { wal, members, committedIndex } = inspection;
   return yield* rebuildInPlace(deps, inspection, {
-    seenRevision: yield* runInSlices(deps.clock, lastRevisionInPages(deps.disk, inspection)),
+    seenRevision,
     bases: bases.filter((base) => isProven(inspection, base)),
     // With peers, a damaged file is too weak a proof that an entry in this log is committed.
     index: members.length > 1 ? (wal.hardState?.commit ?? 0) : committedIndex,
     beforeInstall: () => setDatabaseAside(deps, inspection, problem),
   });
-}
-
-/** The leaves of a corrupted database may be the only trace of writes that the WAL has lost. */
-function* lastRevisionInPages(disk: Disk, { database }: Inspection): Steps<number> {
-  if (database.corruption === undefined) return 0;
-  const file = disk.open(database.path, { mode: "read" });
-  try {
-    const { leaves } = yield* scanPages(file, /* isWellFormed */ false, () => {});
-    const revisions = new Set(leaves.flatMap(({ main, lastMain }) => [main, lastMain]));
-    // Unless the damage is known to be elsewhere, the highest one may be due to a flipped bit.
-    const skipped = database.commits[0]?.appliedIndex === undefined ? 0 : 1;
-    return [...revisions].sort((left, right) => right - left)[skipped] ?? 0;
-  } finally {
-    file.close();
-  }
 }
 
 function setDatabaseAside(

@@ -35,11 +35,14 @@ const NO_SNAPSHOT_FILE =
   "failed to find database snapshot file (snap: snapshot file doesn't exist)";
 const RUNBOOK = 'see "etcdctl runbook member-does-not-start"';
 
-/** Changes nothing. @throws an I/O error */
-export function* planFor(disk: Disk, inspection: Inspection): Steps<Plan> {
+/**
+ * Changes nothing. `seenRevision` is the newest revision in the pages of a corrupted database.
+ * @throws an I/O error
+ */
+export function* planFor(disk: Disk, inspection: Inspection, seenRevision = 0): Steps<Plan> {
   const { wal, database, members } = inspection;
   const giveUp = lastResort(inspection);
-  const loss = findLoss(disk, inspection);
+  const loss = findLoss(disk, inspection) ?? findLostRevision(inspection, seenRevision);
   const hole = findHole(inspection);
   const unusable = findUnusableDatabase(disk, inspection);
   const damage = loss ?? unusable ?? hole;
@@ -117,8 +120,8 @@ export function findLoss(disk: Disk, inspection: Inspection): Damage | undefined
   if (committedIndex > wal.lastIndex) {
     return { path, problem: `entries up to ${committedIndex} are committed, but ${ends}` };
   }
-  const snapIndex = lastSnapFileIndex(disk, inspection);
-  if (snapIndex > wal.lastIndex && findUnusableDatabase(disk, inspection) !== undefined) {
+  const snapIndex = inspection.members.length === 1 ? lastSnapFileIndex(disk, options) : 0;
+  if (snapIndex > wal.lastIndex && (appliedIndex === 0 || findUnusableDatabase(disk, inspection))) {
     return { path, problem: `there is a .snap file for entry ${snapIndex}, but ${ends}` };
   }
   const acknowledged = readOwnRecord(disk, inspection, Records.lostEntries) ?? 0;
@@ -126,10 +129,19 @@ export function findLoss(disk: Disk, inspection: Inspection): Damage | undefined
   return { path, problem: lostEntriesProblem(acknowledged, wal.lastIndex) };
 }
 
+/** In a log that began with an empty store, no revision is higher than its entry's index. */
+function findLostRevision({ wal, database }: Inspection, revision: number): Damage | undefined {
+  const isComplete = !wal.mayBeRestored && reachFrom(wal, 0) === wal.lastIndex;
+  if (!isComplete || revision <= wal.lastIndex) return undefined;
+  const { path } = database;
+  const ends = `the log ends with entry ${wal.lastIndex}`;
+  return { path, problem: `the corrupted database ${path} has revision ${revision}, but ${ends}` };
+}
+
 /** Ignores the files that a leader or a recovery may have supplied, which precede their record. */
-function lastSnapFileIndex(disk: Disk, { options, members }: Inspection): number {
+export function lastSnapFileIndex(disk: Disk, options: DataDirOptions): number {
   const { snap } = memberPaths(options);
-  const names = members.length === 1 && disk.isDirectory(snap) ? disk.list(snap) : [];
+  const names = disk.isDirectory(snap) ? disk.list(snap) : [];
   return names
     .map((name) => parseSnapName(name)?.index ?? 0)
     .filter((index) => !names.includes(snapshotDbFileName(index)))

@@ -70,7 +70,7 @@ export interface RebuildDeps {
   readonly onReplayed?: ((index: number, lastIndex: number) => void) | undefined;
 }
 
-export interface Rebuilt {
+interface Rebuilt {
   /** The applied index of the result. */
   readonly index: number;
   readonly revision: number;

@@ -2,13 +2,15 @@
 // effect with a rename, so it can be interrupted at any point. The damaged files are kept.
 
 import { assert } from "../../base/assert.ts";
+import { maxOf } from "../../base/lists.ts";
 import type { Logger } from "../../base/log.ts";
 import { removeQuietly } from "../../io/io.ts";
-import { attempt, finish, runInSlices, type Task } from "../../io/task.ts";
+import { attempt, finish, race, runInSlices, sleep, type Task, waitFor } from "../../io/task.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { Records } from "../../storage/local-record-table.ts";
 import { replaceWal } from "../../storage/wal/replace.ts";
 import { readEntries } from "../../storage/wal/scan.ts";
+import { readCatalog, type Timeline } from "../backup/archive-catalog.ts";
 import { NO_CONF_STATE } from "../backup/replayer.ts";
 import { type MemberOptions, minLeaseTtlSeconds } from "../options.ts";
 import type { Inspection } from "./inspection.ts";
@@ -16,6 +18,7 @@ import { type Base, describeBase, type RebuildDeps, rebuildDatabase } from "./re
 
 /** A disk that corrupts more rebuilt databases than this needs an operator. */
 const REBUILDS_PER_HOUR = 3;
+const LISTING_TIMEOUT_MS = 20_000;
 const HOUR_MS = 3_600_000;
 const PROGRESS_LOG_INTERVAL_MS = 5000;
 
@@ -55,6 +58,12 @@ export function* rebuildInPlace(
   if (recent.length >= REBUILDS_PER_HOUR) {
     throw new Error(`it was rebuilt ${recent.length} times in the last hour, so check the disk`);
   }
+  const archivedIndex = yield* lastArchivedIndex(deps, inspection);
+  if (archivedIndex > inspection.wal.lastIndex) {
+    throw new Error(
+      `the WAL has lost entry ${archivedIndex}, which a restore from the continuous backup would keep`,
+    );
+  }
   let loggedAtMs = clock.monotonicMs();
   const rebuildDeps: RebuildDeps = {
     ...deps,
@@ -91,7 +100,7 @@ export function* rebuildInPlace(
         log.warn("rebuilt the database from the WAL", {
           base: name,
           "applied-index": result.index,
-          ...(result.matchesChecksum && { "matches-stored-checksum": true }),
+          "confirmed-by-stored-checksum": result.matchesChecksum,
         });
         return base;
       }
@@ -100,6 +109,31 @@ export function* rebuildInPlace(
     removeQuietly(disk, path);
   }
   throw new Error(failures.join("; "));
+}
+
+/** Returns the last entry that this member has archived, or 0 if that cannot be found out. */
+function* lastArchivedIndex(deps: SelfRepairDeps, { ids, wal }: Inspection): Task<number> {
+  const { clock, dataDir, openBackups } = deps;
+  // The record's stamp is not checked, because it may be among the lost entries too.
+  const id = dataDir.records.read(Records.timeline);
+  if (id === undefined || openBackups === undefined || wal.hardState?.term === 1) return 0;
+  const listing = waitFor<Timeline[]>((resume) => {
+    const settle = (found: Timeline[]): void => clock.setImmediate(() => resume(found));
+    openBackups()
+      .then(readCatalog)
+      .then(settle, () => settle([]));
+  });
+  // An unreachable destination must not keep the member down.
+  function* timeout(): Task<Timeline[]> {
+    yield* sleep(clock, LISTING_TIMEOUT_MS);
+    return [];
+  }
+  const { runs = [] } = (yield* race([listing, timeout()])).find((one) => one.id === id) ?? {};
+  const own = runs.filter(({ memberId }) => memberId === ids?.memberId.toString(16));
+  return maxOf(
+    own.map(({ toIndex }) => toIndex),
+    0,
+  );
 }
 
 /** Carries out the plan "trim-wal", which is a log snapshot at the applied index. */

@@ -101,6 +101,7 @@ class Outage {
     for (let ms = 0; ms < 30_000 && !this.errors.has(1); ms += 100) {
       cluster.world.runFor(100);
       // A backup is fetched with promises and decompressed in real time.
+      await setImmediate();
       while (this.#isFetching) {
         await setImmediate();
         cluster.world.runFor(0.1);
@@ -409,4 +410,22 @@ test("the database's checksum proves that a snapshot is from this cluster", asyn
   snapshot.writeBlocking(outage.early!.get(DATABASE)!, 0);
   outage.damage("db-bit");
   assert.equal((await runRecover(outage.cluster, 1, { snapshot })).report.verdict, "exact");
+});
+
+test("a .snap file reveals lost entries even if the WAL has no snapshot record", async () => {
+  const outage = new Outage({ size: 1 });
+  revertWal(outage, (image) => image.delete(DATABASE));
+  assert.match(await outage.start(), /etcdutl recover/);
+});
+
+test("the continuous backup reveals lost entries", async () => {
+  const outage = new Outage({ size: 1, archive: true, options: { snapshotCount: 1000 } });
+  revertWal(outage, (image) => image.get(DATABASE)!.fill(0));
+  assert.match(await outage.start(), /etcdutl recover/);
+});
+
+test("a page that reveals lost entries keeps a member from voting", async () => {
+  const outage = new Outage({ size: 3 });
+  revertWal(outage, (image) => image.get(DATABASE)!.fill(0, 0, 8192));
+  assert.match(await outage.start(), /member replace/);
 });

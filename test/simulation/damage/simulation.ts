@@ -225,7 +225,7 @@ export class DamageSimulation {
 
     const after = readStrictly(disk);
     const looksIntact = after !== undefined && after.end !== before.end;
-    if (looksIntact && !this.#hasTrace(disk, intact, after.lastIndex)) {
+    if (looksIntact && !this.#hasTrace(disk, names, after.lastIndex)) {
       this.outcomes.add("a loss without a trace");
       if (this.#cluster.size > 1) {
         // Raft promises nothing in this case, so draw another fault.
@@ -243,17 +243,18 @@ export class DamageSimulation {
     return isWalIntact && !before.isTorn && isComplete(disk);
   }
 
-  #hasTrace(disk: SimDisk, intact: Image, lastIndex: number): boolean {
+  #hasTrace(disk: SimDisk, names: readonly string[], lastIndex: number): boolean {
     const image = imageOf(disk);
     const lost = this.#versions.flatMap(
       ({ index = 0, value }) => (index > lastIndex && value) || [],
     );
-    const database = image.get(DATABASE);
-    if (
-      database?.equals(intact.get(DATABASE)!) &&
-      readAppliedIndex({ disk, path: DATABASE }) > lastIndex
-    )
-      return true;
+    // A flipped bit may be in the applied index itself.
+    const isCredible = !names.includes("db-bit") && (image.get(DATABASE)?.length ?? 0) > 16_384;
+    try {
+      if (isCredible && readAppliedIndex({ disk, path: DATABASE }) > lastIndex) return true;
+    } catch (error) {
+      if (!(error instanceof CorruptionError || error instanceof UnusableDataError)) throw error;
+    }
     const segment = image.get(segmentsOf(image).at(-1)!)!;
     const found = lost.map((value) => (segment.includes(value) ? "+" : "-"));
     return found.join("").includes("+".repeat(WRITES_AS_EVIDENCE));
