@@ -20,7 +20,10 @@ import { boot } from "./boot.ts";
 import { createMember, type MemberDeps } from "./create-member.ts";
 import { repairAtStartup } from "./startup-repair.ts";
 
-/** Damage to several files takes several repairs. If it takes more, they do not last. */
+/**
+ * If a startup needs more repairs than this, they do not last.
+ * @fixed because damage to several files takes several repairs
+ */
 const REPAIRS_PER_STARTUP = 4;
 
 export interface OpenMemberDeps extends MemberDeps {

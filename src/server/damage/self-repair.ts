@@ -16,7 +16,10 @@ import { type MemberOptions, minLeaseTtlSeconds } from "../options.ts";
 import type { Inspection } from "./inspection.ts";
 import { type Base, describeBase, type RebuildDeps, rebuildDatabase } from "./rebuild.ts";
 
-/** A disk that corrupts more rebuilt databases than this needs an operator. */
+/**
+ * A disk that corrupts more rebuilt databases than this needs an operator.
+ * @atLeast 2 because an interrupted rebuild may count too
+ */
 const REBUILDS_PER_HOUR = 3;
 const LISTING_TIMEOUT_MS = 20_000;
 const HOUR_MS = 3_600_000;
