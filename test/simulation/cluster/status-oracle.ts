@@ -176,9 +176,9 @@ export class StatusOracle {
       // Replacing a leader can take four election timeouts, during which no member commits.
       const isWaiting = problem.code === "member-not-serving" && problem.severity !== "CRITICAL";
       if (!isDue && isWaiting && this.#hasHitLeader) continue;
-      // A leader whose heartbeats pass but whose entries do not commits nothing until it resigns.
+      // From the first large write, however late, such a leader commits nothing until it resigns.
       const blocksCommits = this.#hasHitLeader && fault.codes.includes("link-mtu");
-      if (!isDue && blocksCommits && hasCode(problem, "writes-not-committing")) continue;
+      if (blocksCommits && hasCode(problem, "writes-not-committing")) continue;
       this.#reject("misattributed", fault.description, problem);
     }
   }
