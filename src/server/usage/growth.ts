@@ -11,6 +11,7 @@ export interface Reading {
   readonly value: number;
 }
 
+/** @fixed with fewer parts, a single import would count as growth */
 const PART_COUNT = 3;
 /** A shorter measurement does not predict the next few days. */
 const MIN_WINDOW_MS: number = 10 * 60_000;
