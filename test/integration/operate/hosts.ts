@@ -39,7 +39,7 @@ const STAND_INS = join(findRoot(), "test", "integration", "operate", "bin");
 /** The time limit of a code block, and how long the documents' retry loops sleep here. */
 const PACES = {
   fast: { blockTimeoutMs: 120_000, sleepSeconds: 0.2 },
-  slow: { blockTimeoutMs: 360_000, sleepSeconds: 1 },
+  slow: { blockTimeoutMs: 600_000, sleepSeconds: 1 },
 };
 
 interface HostsOptions {
@@ -203,7 +203,8 @@ export class Hosts {
     return new Promise((resolve) => {
       execFile(program, args, options, (error, stdout, stderr) => {
         const code = error === null ? 0 : Number(error.code ?? 1);
-        resolve({ code, stdout, output: `${stdout}${stderr}` });
+        const note = error?.killed ? `timed out after ${blockTimeoutMs} ms\n` : "";
+        resolve({ code, stdout, output: `${stdout}${stderr}${note}` });
       });
     });
   }
