@@ -93,7 +93,7 @@ export class DiskLatency {
     const busyMs = totalMs - this.#startTotals.totalMs;
     if (busyMs === 0) return 0;
     const latencyMs = (totalSquaredMs - this.#startTotals.totalSquaredMs) / busyMs;
-    // After a hang, the late tick may begin a new second before the write's callback runs.
+    // After a stall, the late tick may begin a new second before the write's callback runs.
     const delayMs = Math.max(this.#tickDelayMs, this.#previousTickDelayMs);
     if (latencyMs > SLOW_WRITE_MS && delayMs > MAX_TICK_DELAY_RATIO * latencyMs) return 0;
     return Math.max(1, Math.round(latencyMs));
