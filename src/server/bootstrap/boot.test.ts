@@ -3,8 +3,10 @@ import { dirname } from "node:path/posix";
 import { test } from "node:test";
 import { DATABASE, zeroPagesWith } from "../../../test/simulation/corruption.ts";
 import { memberOptions } from "../../../test/simulation/member-options.ts";
+import { replace } from "../../../test/simulation/mutants/replace.ts";
 import { TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { SimWorld } from "../../../test/simulation/world.ts";
+import { setLimits } from "../../../test/support/limits.ts";
 import { Job } from "../../base/job.ts";
 import { type Fields, type Logger, silentLogger } from "../../base/log.ts";
 import { Backend } from "../../storage/backend.ts";
@@ -194,4 +196,21 @@ test("a leftover received database does not keep a corrupted one from being quar
   }
   zeroPagesWith(disk, "members_removed");
   assert.ok(cluster.start(1).status.isQuarantined);
+});
+
+test("startup does not loop if a corrupted tree leads back to earlier records", (t) => {
+  setLimits({ values: { "restore.ts:STEP_RECORDS": 5 } });
+  t.after(() => void setLimits());
+  const cluster = TestCluster.started({ size: 1 });
+  cluster.putMany(cluster.leader!, 20);
+  assert.ok(cluster.awaitResponses());
+  cluster.stop(1);
+  const restore = replace(Backend.prototype, "scanRecords", (scan) => {
+    return function (this: Backend, fromMain, fromSub, visit) {
+      // The first step ends at revision 7.
+      scan.call(this, fromMain, fromSub, (main, ...rest) => visit(main === 7 ? 1 : main, ...rest));
+    };
+  });
+  t.after(restore);
+  assert.throws(() => cluster.start(1), /is out of order/);
 });

@@ -233,8 +233,9 @@ export class DamageSimulation {
         return this.#damage(at);
       }
       this.#traceIndex = after.lastIndex;
-      this.#cluster.checks.beginHistory();
     }
+    // If a single member accepts the shorter log, `Rule.NoLostWrite` decides whether it may.
+    if (looksIntact && this.#cluster.size === 1) this.#cluster.checks.beginHistory();
     this.faults.push(...names.map((name) => `m${at} ${name}`));
     // Until its first scrub, the member's sum of checksums includes the corrupted record.
     if (names.some((name) => /db-(bit|page|trunc)|flushes/.test(name)))
