@@ -84,6 +84,7 @@ export class SimClient {
       isDone = true;
       cluster.trace.add(`${sent.name} -> ${text}`);
       if (isOutage(result)) cluster.count("unavailable");
+      else if (text.endsWith("too many requests")) cluster.count("overloaded");
       done(result);
     };
     schedule.after(this.timeoutMs, () => end(undefined, "no response"));

@@ -208,7 +208,8 @@ export class StatusOracle {
   }
 
   get #failureCount(): number {
-    return this.#cluster.counts.get("unavailable") ?? 0;
+    const { counts } = this.#cluster;
+    return (counts.get("unavailable") ?? 0) + (counts.get("overloaded") ?? 0);
   }
 
   /** Any fault may cause an election, and a report that coincides with it has to say so. */
