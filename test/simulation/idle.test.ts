@@ -52,8 +52,9 @@ test("an idle cluster does little more than send and answer heartbeats", () => {
   cluster.world.runFor(MINUTE_MS);
   // Raft needs 600 ticks, and one message to or from each follower per tick.
   assert.deepEqual([leader.messages, follower.messages], [1200, 600]);
-  assert.deepEqual(leader.requests, { Probe: 40, Report: 12, Checksums: 2, version: 2 });
-  assert.deepEqual(follower.requests, { Probe: 80, Report: 12, Checksums: 2 });
+  // Ten of each member's probes are large, to detect a wrong MTU.
+  assert.deepEqual(leader.requests, { Probe: 50, Report: 12, Checksums: 2, version: 2 });
+  assert.deepEqual(follower.requests, { Probe: 90, Report: 12, Checksums: 2 });
   for (const { wakeups } of [leader, follower]) assert.ok(wakeups.size < 850, `${wakeups.size}`);
 });
 
