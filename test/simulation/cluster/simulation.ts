@@ -49,6 +49,8 @@ class EventLimitReached extends Error {}
 
 export async function simulate(seed: number, options: RunOptions = {}): Promise<Run> {
   const plan = drawPlan(seed, options.overrides);
+  // Later runs reuse the backup, so it must not be created under this run's limits.
+  if (plan.restoredRevisions > 0) backupOf(plan.restoredRevisions);
   const shrunkLimits = setLimits({ ...plan.limits, only: options.onlyLimits });
   try {
     return { ...(await runPlan(plan, options)), shrunkLimits };

@@ -193,6 +193,10 @@ const REAL_IN_DIAGNOSIS_RUNS: LimitValues = {
   "boot.ts:MAX_MESSAGE_BYTES": undefined,
   MAX_INFLIGHT_MESSAGES: undefined,
   MAX_INFLIGHT_BYTES: undefined,
+  // A member that keeps waiting to apply writes its WAL too rarely to measure its disk.
+  "apply-queue.ts:MAX_QUEUED_ENTRIES": undefined,
+  "apply-queue.ts:MAX_QUEUED_BYTES": undefined,
+  MAX_UNAPPLIED_BYTES: undefined,
 };
 /**
  * If nothing compacts, the clients' history grows by about 30 MB a day. This quota lasts longer
