@@ -24,6 +24,7 @@ const PERMISSIONS_DIRECTORY = 0o700;
 /**
  * Bytes to free per truncate call. Each call blocks the file system's journal for a few
  * milliseconds.
+ * @atLeast 1_048_576 Smaller steps would take minutes to free a WAL segment.
  */
 const TRUNCATE_STEP_BYTES = 4 << 20;
 

@@ -36,6 +36,7 @@ const WRITERS = 3;
 const ALL = { key: bytes("/"), rangeEnd: bytes("0") };
 /** These limits reject or drop requests, and here every request must succeed. */
 const REAL_LIMITS: LimitValues = {
+  MAX_INCOMING_CONNECTIONS: undefined,
   QUEUED_BYTES_SOFT_LIMIT: undefined,
   "call-engine.ts:MAX_ATTEMPTS": undefined,
   MAX_APPLY_BACKLOG: undefined,
