@@ -236,3 +236,12 @@ class Source implements ResponseSource {
     this.closedCount++;
   }
 }
+
+test("a finished response leaves no timer that would keep it in memory", async () => {
+  const harness = new Harness();
+  const { timerCount } = harness.clock;
+  const source = new Source(large);
+  harness.call(new FakeOutput()).sendFrom(large.length, source);
+  await until(() => source.closedCount === 1);
+  assert.equal(harness.clock.timerCount, timerCount);
+});

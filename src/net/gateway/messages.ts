@@ -4,7 +4,7 @@
 // complete message.
 
 import type { Logger } from "../../base/log.ts";
-import type { Clock } from "../../io/io.ts";
+import type { Clock, Timer } from "../../io/io.ts";
 import type { MemoryAccount, SharedBudget } from "../../io/shared-budget.ts";
 import { JsonMessagePrinter, toJson } from "../../wire/json/to-json.ts";
 import type { MessageDescriptor } from "../../wire/protobuf/descriptor.ts";
@@ -154,6 +154,7 @@ export class LargeMessageConverter implements ResponseStream {
   readonly #source: ResponseSource;
   readonly #write: ChunkWriter;
   #lastChunkMs: number;
+  #stallTimer: Timer | undefined;
   #isClosed = false;
 
   constructor(options: {
@@ -187,6 +188,7 @@ export class LargeMessageConverter implements ResponseStream {
   close(): void {
     if (this.#isClosed) return;
     this.#isClosed = true;
+    this.#stallTimer?.cancel();
     this.#source.close();
   }
 
@@ -221,8 +223,7 @@ export class LargeMessageConverter implements ResponseStream {
    */
   #watchForStall(): void {
     const { clock } = this.#context;
-    clock.after(LARGE_RESPONSE_STALL_MS, () => {
-      if (this.#isClosed) return;
+    this.#stallTimer = clock.after(LARGE_RESPONSE_STALL_MS, () => {
       if (clock.monotonicMs() - this.#lastChunkMs >= LARGE_RESPONSE_STALL_MS) this.abort();
       else this.#watchForStall();
     });
