@@ -255,7 +255,8 @@ function* fetchBackup(
   base: Extract<Base, { kind: "backup" }>,
   path: string,
 ): Task {
-  const { disk, random } = deps;
+  const { disk, random, openBackups } = deps;
+  if (openBackups === undefined) throw new Error("no backup destination is configured");
   // A canceled download runs until it misses this directory, so no later one may reuse the name.
   const scratchDir = `${path}.${Buffer.from(random.bytes(4)).toString("hex")}`;
   disk.makeDirectory(scratchDir);
@@ -264,7 +265,8 @@ function* fetchBackup(
       // The task must not resume inside the promise, which would swallow a failed assertion.
       const settle = (result: string | Error): void =>
         deps.clock.setImmediate(() => resume(result));
-      openBackup({ ...deps, scratchDir }, inspection, base)
+      openBackups()
+        .then((source) => openBackup({ ...deps, scratchDir }, source, inspection, base))
         .then((replayer) => replayer.detach())
         .then(settle, settle);
     });
@@ -280,11 +282,10 @@ function* fetchBackup(
 
 async function openBackup(
   deps: RebuildDeps & { readonly scratchDir: string },
+  source: ArchiveSource,
   { wal }: Inspection,
   base: Extract<Base, { kind: "backup" }>,
 ): Promise<Replayer> {
-  if (deps.openBackups === undefined) throw new Error("no backup destination is configured");
-  const source = await deps.openBackups();
   const timelines = await readCatalog(source);
   const name = basename(base.path ?? "");
   const last = timelines.flatMap(({ backups }) => backups).find((backup) => backup.name === name);
