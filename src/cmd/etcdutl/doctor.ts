@@ -219,7 +219,8 @@ async function runChecks(
   const inspection = Job.runSync(inspect(disk, options));
   const seenRevision = Job.runSync(lastRevisionInPages(disk, inspection));
   const plan = Job.runSync(planFor(disk, inspection, seenRevision));
-  const step = plan.action === "start" ? { action: lastResort(inspection) } : plan;
+  const step =
+    plan.action === "start" ? { action: lastResort({ ...inspection, ids: undefined }) } : plan;
   const report = new Report(nextStep(step, inspection));
   if (plan.action !== "start") report.corrupted(plan.path, plan.problem);
   else if (disk.exists(paths.database) || inspection.received) reportIntactLog(inspection, report);

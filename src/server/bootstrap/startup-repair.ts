@@ -66,7 +66,8 @@ function* repair(deps: StartupRepairDeps, failure: UnusableDataError): Task<stri
   const plan = yield* runInSlices(clock, planFor(disk, inspection, seenRevision));
   if (plan.action === "start") {
     // Each file is intact, but they may not belong together. It is unknown which one is right.
-    const action = lastResort(inspection);
+    // A database from another cluster does not list this member, which does not make it a learner.
+    const action = lastResort({ members: inspection.members, ids: undefined });
     throw new UnusableDataError(failure.problem, nextStep({ action }, inspection));
   }
   const { problem } = plan;
