@@ -20,7 +20,10 @@ import { pushAll } from "../../base/lists.ts";
  * @atLeast 64 Pruning must free enough nodes for a key of `MAX_DEPTH` directories.
  */
 export const MAX_PREFIX_NODES = 4096;
-/** Deeper directories are counted at this depth. */
+/**
+ * Deeper directories are counted at this depth.
+ * @atLeast 2 Members notice a changed setting by the counters of its directory.
+ */
 const MAX_DEPTH = 12;
 /** Directories with longer names are counted in their parent. */
 const MAX_NAME_BYTES = 128;

@@ -1,8 +1,8 @@
 // The throttle workload, and two properties of control keys (the keys that store settings): only
 // root can change them, and root can always undo a setting.
 
+import { THROTTLED_ERROR } from "../../../src/server/admission/admission.ts";
 import { THROTTLE_PREFIX } from "../../../src/server/admission/throttle-keys.ts";
-import { Errors } from "../../../src/wire/errors.ts";
 import {
   encodeThrottleAddRequest,
   encodeThrottleRemoveRequest,
@@ -21,7 +21,6 @@ import {
 } from "../../../src/wire/generated/messages/rpc-kv.ts";
 import { encodeTxnRequest } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
-import { isError } from "../../../src/wire/status.ts";
 import { ENABLE_AUTH_REQUESTS } from "./auth-workload.ts";
 import type { SimCluster } from "./cluster.ts";
 import { type Result, SimClient } from "./sim-client.ts";
@@ -147,8 +146,8 @@ function undo(root: SimClient, done: Done): void {
   ] as const);
   root.send("remove the throttle", path, request, (result) => {
     cluster.count("check undoing a setting");
-    require(!isError(result, Errors.RequestTooManyRequests), ROOT_CAN_UNDO, () =>
-      `${path} is throttled`);
+    // A member that is far behind rejects writes with the same text, whatever the settings are.
+    require(result !== THROTTLED_ERROR, ROOT_CAN_UNDO, () => `${path} is throttled`);
     done(result);
   });
 }
