@@ -32,7 +32,10 @@ export class PauseMeter {
     this.#electionMs = electionMs;
   }
 
-  /** How late the last tick was. This is only the part of a pause that followed its due time. */
+  /**
+   * How late the last tick was. This can understate a pause, because it excludes the part of the
+   * pause before the tick was due.
+   */
   get tickDelayMs(): number {
     return Math.max(0, this.#gapMs - this.#tickMs);
   }

@@ -85,7 +85,8 @@ export function* callPeer<M extends PeerMethod>(
   };
   const read = (response: PeerResponse) => {
     checkResponder(response, { clusterId: caller.clusterId, memberId: peer.id });
-    // The peer's own error is wrapped too, because its other URLs would only repeat it.
+    // Return the peer's own error as a result instead of throwing it. Otherwise, `queryPeer` would
+    // try the peer's other URLs, only to get the same error.
     return { result: errorOf(response) ?? decodeResponse(method, response.body, maxResponseBytes) };
   };
   const outcome = yield* attempt(

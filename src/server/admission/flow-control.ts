@@ -62,7 +62,10 @@ interface FlowControlDeps {
 export class FlowControl {
   /** The pressure that this member's clients are delayed for, from 0 to 1. */
   slowdown = 0;
-  /** The undelayed rate. It is scaled down only for the tiny allowances of simulations. */
+  /**
+   * The write rate up to which no write is delayed. It is below `MIN_BYTES_PER_MS` only if the
+   * allowance for compaction debt is tiny, as in simulations.
+   */
   readonly minBytesPerMs: number;
   readonly #deps: FlowControlDeps;
   #pressure = 0;
@@ -116,7 +119,8 @@ export class FlowControl {
     const samples = this.#unapplied;
     while (samples.length > 0 && samples[0]!.index <= backend.appliedIndex) samples.shift();
     const newest = samples.at(-1);
-    // Fewer writes would not shorten the wait for a slow WAL sync.
+    // Count only entries that are already durable here. The others are waiting for a WAL sync, and
+    // throttling writes would not make a slow sync faster.
     const index = Math.min(raft.commit, raft.stableIndex);
     if (index > (newest?.index ?? backend.appliedIndex)) {
       if (samples.length < MAX_LAG_SAMPLES) samples.push({ atMs: nowMs, index });

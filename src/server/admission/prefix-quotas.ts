@@ -410,7 +410,7 @@ function* sumPrefixBytes(mvcc: Mvcc, prefix: string): Steps<number> {
   let from = prefix;
   let bytes = 0;
   for (;;) {
-    // A snapshot installation may replace both between steps.
+    // Read these fields again in each step, because installing a snapshot replaces them.
     const { index, spaceUsage } = mvcc;
     const count = index.collectLive(from, end, slots, KEYS_PER_STEP);
     for (let at = 0; at < count; at++) bytes += spaceUsage.sizeOf(slots[at]!);

@@ -69,7 +69,7 @@ export class SpaceAlarm {
     }
   }
 
-  /** True if a put that is proposed now would meet the alarm, unless `suspend` is called first. */
+  /** True if NOSPACE would reject a put that is proposed now, unless `suspend` is called first. */
   get blocksNextPut(): boolean {
     return this.#isActive || this.#resuming.size > 0;
   }
@@ -101,7 +101,7 @@ export class SpaceAlarm {
         encodeAlarmRequest({ ...alarm, action }),
       );
     const disarmed = (yield* propose(AlarmAction.DEACTIVATE)).alarms;
-    // Something else may have disarmed it first, and then it has to stay disarmed.
+    // If another request has disarmed the alarm first, it must not be raised again.
     if (disarmed.length === 0) return;
     this.#resuming.add(alarm);
     try {

@@ -54,7 +54,8 @@ export function createAdmission(
   const { options, clock, log, state, mvcc } = core;
   const { auth, status, watchScheduler } = deps;
   const { proposals, reads } = deps.replication;
-  // For the components that the chain consults, and that also make writes of their own.
+  // Some components that the chain depends on also write through the chain. This wrapper lets them
+  // be created before the chain exists.
   const writer: InternalWriter = { writeInternal: (...write) => chain.writeInternal(...write) };
 
   const memory = new MemoryAdmission({ ...core, memory: deps.processMemory });

@@ -54,7 +54,10 @@ const MAX_LOGIN_ATTEMPTS = 5;
  * send an arbitrarily long name.
  */
 const MAX_LOGGED_NAME_LENGTH = 100;
-/** Other requests, such as a lease grant, succeed even for a user without any permission. */
+/**
+ * The requests that are used to detect a lockout. The success of other requests, such as a lease
+ * grant, proves nothing, because they succeed even for a user without any permission.
+ */
 const KEY_REQUESTS: ReadonlySet<number> = new Set([
   RequestField.Range,
   RequestField.Put,
@@ -211,8 +214,9 @@ export class Authentication implements AuthStoreListener {
     const authInfo = this.identify(call);
     if (authInfo instanceof RpcError) return authInfo;
     if (authInfo.username === "") return Errors.UserEmpty;
-    // Not `checkUser`: a stream cannot replace its JWT, so any change to another user would end
-    // renewals that etcd continues to accept.
+    // Do not call `checkUser`, which rejects a JWT with an outdated auth revision. A keep-alive
+    // stream cannot replace its JWT, so even a change to another user would end renewals that etcd
+    // continues to accept.
     return permissions.checkLease(authInfo, leases.find(lease));
   }
 
@@ -290,7 +294,8 @@ export class Authentication implements AuthStoreListener {
     // An overloaded member has not checked the password.
     if (error === Errors.RequestTooManyRequests) return;
     const client = identify({ ...clientInfo, agent: "" }, name);
-    // A verified certificate identifies a client even if its own password has changed.
+    // Recognize the client by its verified certificate if it has one, because that works even if
+    // the client starts to send a different password. Otherwise, recognize it by its password.
     const proof =
       clientInfo.commonName === ""
         ? this.#passwords.digestOf(name, password)

@@ -22,9 +22,9 @@ import type { ClientSelector, LockedOutClient } from "../../wire/generated/messa
 export const MAX_CREDENTIALS = 1024;
 /** The number of rejected clients that are tracked, and therefore reported. */
 const MAX_REJECTED = 10;
-/** Fewer rejections may be a person who tries an old password. */
+/** The number of rejections that indicates a lockout. A person may try an old password twice. */
 const MIN_REJECTIONS = 3;
-/** The same for denied requests, of which a person may try several. */
+/** The number of denied requests that indicates a lockout. A person may try several commands. */
 const MIN_DENIALS = 10;
 /** A client has gone away after this long. gRPC clients back off for up to 144 s. */
 const FORGET_AFTER_MS = 150_000;
@@ -53,13 +53,16 @@ interface Rejections {
 
 export class Lockouts {
   readonly #clock: Pick<Clock, "monotonicMs">;
-  /** Proofs, least recently accepted first. */
+  /** The `Attempt.proof` of each accepted credential, least recently accepted first. */
   readonly #accepted = new Set<string>();
   /** By proof, or by `denialKey`. */
   readonly #rejected = new Map<string, Rejections>();
   /** The number of changes that may have reduced a user's permissions. */
   #revocations = 0;
-  /** By user, the values of `#revocations` at the user's last permitted request and write. */
+  /**
+   * For each user, the value that `#revocations` had at the last permitted request of any kind
+   * (`read`), and at the last permitted write (`write`).
+   */
   readonly #permitted = new Map<string, Readonly<Record<RequestKind, number>>>();
 
   constructor(clock: Pick<Clock, "monotonicMs">) {

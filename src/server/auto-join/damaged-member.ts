@@ -64,7 +64,11 @@ export function* markOnceReplaceable(deps: DamagedMemberDeps, self: DamagedMembe
   new EvictedData(io.disk, options).mark(self.memberId);
 }
 
-/** Reports whether the peer's cluster lists this member. @throws unless it can do without it */
+/**
+ * Asks a peer to confirm that its cluster can do without this member's data. Returns whether that
+ * cluster still lists this member.
+ * @throws Error if the peer does not confirm it
+ */
 function* confirm(
   channel: JoinChannel,
   urls: readonly string[],

@@ -102,7 +102,7 @@ async function recoverTo(
     let segments: Segment[] = [];
     try {
       const listed = await listSegments(deps.source, runsToList(timeline, backup.index, goal));
-      // The files have more terms in their names than the runs.
+      // Check the individual files for a fork too, because a run shows only its last term.
       rejectFork(listed);
       segments = listed.filter(isUsable);
       await replay(deps, replayer, { segments, lastIndex: lastIndexOf(timeline) }, goal);

@@ -58,7 +58,10 @@ export class Replayer {
   readonly #disk: Disk;
   readonly #path: string;
   readonly #backend: Backend;
-  /** The backend never calls the callback of a failed commit, so the wait must be ended for it. */
+  /**
+   * The backend's fatal error, if any. The backend never calls the callback of a failed commit, so
+   * `onFatal` rejects the waiting promise through `#rejectWait`.
+   */
   #failure: Error | undefined;
   #rejectWait: (error: Error) => void = () => {};
 

@@ -58,7 +58,10 @@ class SegmentReader {
     return replacement && covers(replacement.merged, segment) ? replacement : undefined;
   }
 
-  /** Returns undefined if the segment still exists, so that a corrupted file is reported. */
+  /**
+   * Finds the merged segment that has replaced an unreadable one. Returns undefined if there is
+   * none, or if the original still exists, so that a corrupted file is reported.
+   */
   async #findReplacement(segment: Segment): Promise<Replacement | undefined> {
     // If the listing fails too, the error of the download is the more useful one.
     const current = await listSegments(this.#source, [segment]).catch(() => []);

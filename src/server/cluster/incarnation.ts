@@ -408,8 +408,9 @@ function load({ records, members, appliedIndex }: GuardDeps): Admissions | undef
   const stored = records.read(Records.incarnation);
   if (stored === undefined) return undefined;
   const { unverified, excluded, removalIndex, tokens } = stored;
-  // If an excluded member has outlasted its removal, an operator has undone --force-new-cluster by
-  // putting other files with the same IDs in place.
+  // If an excluded member is still in the membership after the index that removed it, an operator
+  // has undone --force-new-cluster by putting back data files with the same IDs. The record then no
+  // longer applies.
   const isUndone =
     appliedIndex >= removalIndex && excluded.some((id) => members.find(id) !== undefined);
   if (isUndone) return undefined;

@@ -195,7 +195,10 @@ export class Leadership {
     }
   }
 
-  /** Returns the connected peers. Among equals, etcd's choice is the longest-connected one. */
+  /**
+   * Returns the connected peers, longest-connected first. etcd chooses its successor in this order,
+   * so we use it to break ties in the ranking.
+   */
   #longestConnectedFirst(voters: readonly bigint[]): bigint[] {
     const { network, memberId } = this.#deps;
     return voters

@@ -93,7 +93,10 @@ export class PeerStatus {
     return [...this.#lastContacts.keys()].some((id) => this.runsEtcd(id));
   }
 
-  /** The highest index that a peer has applied. An old report may be from another history. */
+  /**
+   * The highest applied index that a peer has reported recently. Older reports are ignored, because
+   * they may describe another history of the cluster, such as the one before a restore.
+   */
   get highestAppliedIndex(): number {
     const sinceMs = this.#deps.clock.monotonicMs() - MAX_REPORT_GAP_MS;
     let index = 0;
@@ -176,8 +179,9 @@ export class PeerStatus {
 
   *#pollPeriodically(): Task {
     const { clock, members } = this.#deps;
-    // Stay out of step with the consistency check. Beside an etcd member, it follows its periodic
-    // requests with one for HashKV, and either that or this poll would open another connection.
+    // Start after half an interval, so that this poll does not coincide with the consistency check.
+    // If a peer runs etcd, that check also sends a HashKV request, and overlapping with that
+    // request would open a second connection.
     for (let delayMs = POLL_INTERVAL_MS / 2; ; delayMs = POLL_INTERVAL_MS) {
       yield* sleep(clock, delayMs);
       yield* this.#poll(this.#peers(), { timeoutMs: PERIODIC_TIMEOUT_MS, isPeriodic: true });
@@ -211,7 +215,8 @@ export class PeerStatus {
     });
     const isError = response instanceof PeerError;
     if (isError && response.kind !== "unsupported") return response;
-    // Any HTTP server can respond with 404 as etcd does. Only a Raft stream proves who it is.
+    // etcd responds to this request with 404, but so would any other HTTP server. Conclude that the
+    // peer runs etcd only if it also has a Raft stream to this member.
     if (isError && this.#deps.network.activeSinceMs(peer.id) === undefined) {
       return new PeerError("wrong-member", "a server responds, but accepts no Raft connection");
     }

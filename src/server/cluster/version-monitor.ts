@@ -100,7 +100,10 @@ export class VersionMonitor {
     }
   }
 
-  /** True if the cluster has this member's version, which it cannot exceed under this leader. */
+  /**
+   * True if querying the members cannot raise the cluster version, because it has already reached
+   * this member's own version. The storage version must match, with no downgrade in progress.
+   */
   get #isSettled(): boolean {
     const { members, storageVersion } = this.#deps.state;
     const { clusterVersion, downgrade } = members;

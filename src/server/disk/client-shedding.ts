@@ -134,9 +134,9 @@ export class ClientShedding {
   }
 
   /**
-   * Gives the peers something to write, because an idle cluster would produce no evidence. Listing
-   * the alarms changes nothing. An empty entry would, because a leader takes it for its election
-   * and resets all leases.
+   * Gives the peers something to write, because an idle cluster would produce no evidence that
+   * their disks work. The request lists the alarms, which has no side effects. An empty entry is
+   * not an option, because a leader treats one as the start of its term and resets all leases.
    */
   #proposeNoOp(): void {
     const request = encodeAlarmRequest({ action: AlarmAction.GET });
@@ -146,7 +146,9 @@ export class ClientShedding {
   *#awaitReasonToResume(): Task<string> {
     const { clock, backend, diskHang } = this.#deps;
     let lastQuorumMs = clock.monotonicMs();
-    // How far the others got during the hang. A moving target might never be reached under load.
+    // The highest index that a peer applied during the hang. This member must reach it before it
+    // serves clients again. It stops advancing when the disk recovers, because under load, the
+    // member might never reach a moving target.
     let missedIndex = 0;
     for (;;) {
       yield* sleep(clock, RECOVERY_POLL_MS);
@@ -165,7 +167,8 @@ export class ClientShedding {
   *#pollHealthyPeers(): Task<HealthyPeer[]> {
     const { raft, members, peerStatus } = this.#deps;
     const responses = yield* peerStatus.poll();
-    // A hung member soon stops learning the commit index from Raft.
+    // A hung member soon stops learning the commit index from Raft, so use the peers' applied
+    // indexes as a lower bound.
     let { commit } = raft;
     for (const response of responses.values()) {
       if (!(response instanceof Error))
@@ -176,10 +179,13 @@ export class ClientShedding {
       if (response === undefined || response instanceof Error) return [];
       const { report } = response;
       if (report?.diskHung || report?.sheddingClients) return [];
-      // etcd sends no report, and a quarantined member applies only membership changes. The commit
-      // index stands in for them, because it also advances only if a quorum is writing. If all the
-      // others run etcd, it stops once the leader changes or its window of unacknowledged messages
-      // is full, so this member may keep its clients.
+      // Two kinds of peers have no useful applied index: etcd sends no report, and a quarantined
+      // member applies only membership changes. Use the commit index for them, because it also
+      // advances only while a quorum is writing.
+      //
+      // If all peers run etcd, this member learns the commit index only from Raft. Those updates
+      // stop when the leader changes or its window of unacknowledged messages is full. This member
+      // may then lack the evidence to shed its clients.
       const isApplying = report !== undefined && !report.quarantined;
       return { id, appliedIndex: isApplying ? report.appliedIndex : commit, report };
     });
@@ -197,7 +203,10 @@ function hasLeader({ report }: HealthyPeer): boolean {
   return report?.leaderId !== 0n;
 }
 
-/** Returns the wait from which a hang stands out from the recent hangs of these peers. */
+/**
+ * Returns how long this member's hang must last to be much longer than the recent hangs of the best
+ * of these peers. The result is at most `DATABASE_HANG_MS`.
+ */
 function outlierMs(peers: readonly HealthyPeer[]): number {
   return peers.reduce(
     (minMs, { report }) => Math.min(minMs, OUTLIER_FACTOR * (report?.longestDiskHangMs ?? 0)),

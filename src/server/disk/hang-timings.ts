@@ -19,7 +19,7 @@ export const RESPONSIVE_RATIO = 0.3;
 /** The pause between two polls of the peers, before and while this member sheds its clients. */
 export const EVIDENCE_POLL_MS = 200;
 export const RECOVERY_POLL_MS = 500;
-/** How long the others must make progress. */
+/** How long a quorum of peers must keep applying entries before this member sheds its clients. */
 export const EVIDENCE_MS = 1500;
 /**
  * A peer counts as writing while it has waited for its own disk for less than this, or for less
@@ -29,7 +29,8 @@ export const EVIDENCE_MS = 1500;
 export const PEER_WAIT_MS = 500;
 export const PEER_WAIT_RATIO = 0.125;
 
-// The first poll only records the peers' applied indexes, and the last one may come a pause late.
+// Collecting the evidence takes up to two extra poll intervals. The first poll only records the
+// peers' applied indexes, and the last one may come up to an interval after `EVIDENCE_MS` is over.
 assert(
   SUSPECT_MS + EVIDENCE_MS + 2 * EVIDENCE_POLL_MS <= WAL_HANG_MS,
   "the evidence for shedding clients is not ready when a hang is declared",

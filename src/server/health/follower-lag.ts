@@ -34,7 +34,10 @@ export class FollowerLagMeter {
   #electedMs = 0;
   /** It is not known when the entries up to this index were committed. */
   #baseIndex = 0;
-  /** The entries up to `index` and after the previous sample were committed from `atMs` on. */
+  /**
+   * Each sample covers the entries after the previous sample, up to `index`. `atMs` is when the
+   * first of those entries was seen to be committed.
+   */
   #samples: { readonly atMs: number; index: number }[] = [];
 
   constructor(deps: FollowerLagDeps) {
@@ -72,7 +75,10 @@ export class FollowerLagMeter {
     );
   }
 
-  /** If the lag is unknown, returns the age of the term. */
+  /**
+   * Returns the lag of a follower that has stored the log up to `match`. If the lag is unknown,
+   * returns the time since this member was elected.
+   */
   #lagMs(match: number): number {
     const nowMs = this.#deps.clock.monotonicMs();
     const oldestMissingMs = this.#samples.find(({ index }) => index > match)?.atMs ?? nowMs;

@@ -317,7 +317,7 @@ export class Health {
     );
   }
 
-  /** Returns the startups that followed a crash, recently and since the last graceful restart. */
+  /** Returns the recent startups that followed a crash, except those before a graceful restart. */
   recentCrashes(): ClusterEvent[] {
     const { events, clock } = this.#deps;
     const nowMs = Math.round(clock.wallMs());
@@ -328,7 +328,7 @@ export class Health {
       .filter(({ unixMs }) => sinceMs < unixMs && unixMs <= nowMs);
   }
 
-  /** Returns the resources of this member. Without names, they reveal no key prefix and no path. */
+  /** Returns this member's resources. Key prefixes and paths appear only with `includeNames`. */
   resources(includeNames: boolean): Resource[] {
     const memberResources = this.#resources(this.#deps.processStats?.());
     if (!includeNames) return withoutPaths(memberResources);

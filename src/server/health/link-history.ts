@@ -21,8 +21,8 @@ export const DISRUPTION_WINDOW_MS = 60_000;
 /** Linux retransmits a lost packet after at least 200 ms. */
 const MIN_RETRANSMISSION_MS = 180;
 /**
- * Without any loss, a probe takes three round trips if it has to open a TLS connection, or to wait
- * for two other periodic requests.
+ * The number of round trips that a probe may take without indicating packet loss. A probe needs
+ * three if it has to open a TLS connection, or to wait for two other periodic requests.
  */
 const MAX_NORMAL_ROUND_TRIPS = 3.5;
 /**
@@ -43,7 +43,10 @@ export const SILENCE_LIMIT_MS = 5000;
 const SLUGGISH_FOR_MS = 15_000;
 /** A link is steady after this time without an irregular heartbeat or probe. */
 const STEADY_AFTER_MS = 20_000;
-/** A longer round trip is irregular, so that the median follows a link that is becoming slow. */
+/**
+ * A longer round trip ends a link's steady state. The link is then probed more often, so that the
+ * median round-trip time soon reflects a link that is becoming slow.
+ */
 const MAX_STEADY_ROUND_TRIP_MS = 75;
 
 assert(HEARD_WITHIN_MS < SILENCE_LIMIT_MS, "a full partition would look like a one-way link");
@@ -106,7 +109,8 @@ export class LinkHistory {
 
   onSent(sent: Instant): void {
     this.#waitingSince ??= sent;
-    // A probe from before the silence may be the last one of a process that has since stopped.
+    // A probe from the peer suggests a one-way failure only if it arrived after the peer stopped
+    // responding to ours. An earlier one may have come from a process that has since exited.
     const sinceMs = Math.max(this.#waitingSince.atMs, sent.atMs - HEARD_WITHIN_MS);
     this.#wasHeardWhenSent = this.heardAtMs > sinceMs;
   }
@@ -131,7 +135,8 @@ export class LinkHistory {
     const tookMs = now.atMs - since.atMs;
     if (tookMs >= MIN_RETRANSMISSION_MS) this.#lateAtMs = now.atMs;
     const ownMs = now.unresponsiveMs - since.unresponsiveMs;
-    // A busy host has many short delays, and those before the probe was sent explain nothing.
+    // Count the peer's own delays only if the latest one overlapped with this probe. A busy host
+    // has many short delays, and those before the probe was sent cannot have slowed it down.
     const wasPeerLate = response.responsiveMs <= tookMs;
     const peerMs = wasPeerLate ? response.unresponsiveMs - previous.response.unresponsiveMs : 0;
     if (ownMs + peerMs <= tookMs / 2) this.#addSample(now.atMs, tookMs);
@@ -153,9 +158,11 @@ export class LinkHistory {
   }
 
   /**
-   * Reports whether the peer is responding, although another request that was sent at `sinceMs` has
-   * timed out: it has answered a probe since then, its link is steady, or it has been answering
-   * late.
+   * Reports whether the peer counts as responding, although a request that was sent at `sinceMs`
+   * has timed out. One of these must be true:
+   * - The peer has responded to a probe since then.
+   * - Its link is steady, and no probe is outstanding.
+   * - It has recently responded late, and has been silent for less than `SILENCE_LIMIT_MS`.
    */
   isResponding(sinceMs: number, now: Instant): boolean {
     if (this.#lastResponse !== undefined && this.#lastResponse.atMs > sinceMs) return true;

@@ -121,13 +121,14 @@ export class LinkMonitor {
         const sentMs = clock.monotonicMs();
         const link = yield* this.#probe(peer, this.#links.get(id) ?? newHistory());
         this.#links.set(id, link);
-        // A timeout says something about the size only if a small probe has just been much faster.
+        // Send a large probe only right after a small one has returned quickly. Otherwise, a
+        // timeout of the large probe would not show that its size was the cause.
         const isPrompt = clock.monotonicMs() - sentMs < PROBE_INTERVAL_MS / 4;
         if (link !== undefined && isPrompt && sentMs >= largeDueMs) {
           const result = yield* this.#send(peer, link, "large");
           const isLost = result instanceof PeerError && result.kind === "timeout";
           link.largeFailureCount = isLost ? link.largeFailureCount + 1 : 0;
-          // A timeout has already taken as long as the interval.
+          // Skip the sleep, because waiting for the timeout has already taken a whole interval.
           if (isLost) continue;
           largeDueMs = sentMs + LARGE_PROBE_INTERVAL_MS;
         }
@@ -138,7 +139,10 @@ export class LinkMonitor {
     }
   }
 
-  /** Sleeps in normal intervals, so that a link that stops being steady is probed on time. */
+  /**
+   * Waits until the next probe is due. The longer wait of a steady link is split into normal
+   * intervals, so that it can end early if the link stops being steady.
+   */
   *#awaitNextProbe(link: LinkHistory | undefined): Task {
     const { clock } = this.#deps;
     const intervalMs = this.#intervalMs;
@@ -161,7 +165,7 @@ export class LinkMonitor {
       if (!response.isUnreachable) return undefined;
       link.onFailed();
     } else {
-      // The clock offset that follows from a larger value might not fit into a report.
+      // Reject an absurd time, because the resulting clock offset might not fit into a report.
       if (!Number.isSafeInteger(response.wallMs)) return undefined;
       link.onResponse(sent, this.#now(), response);
     }
@@ -171,7 +175,8 @@ export class LinkMonitor {
   #send({ id, peerUrls: urls }: MemberRecord, link: LinkHistory, size: "small" | "large") {
     const { members, memberId, options } = this.#deps;
     const { peerUrls = [] } = options;
-    // The flag is not needed after the first startup, so its default says nothing.
+    // An operator may omit --initial-advertise-peer-urls after the first startup, so the flag's
+    // default value does not mean that this member has moved.
     const known = ["http://localhost:2380", ...(members.find(memberId)?.peerUrls ?? [])];
     const hasMoved = !peerUrls.some((url) => known.includes(url));
     return callPeer(this.#deps, {

@@ -35,7 +35,9 @@ export function crashProblems(cluster: Cluster): KnownProblem[] {
   return cluster.reporting.flatMap((member) => {
     const { recentCrashes, exitReason } = member.report;
     if (recentCrashes === 0) return [];
-    // A power failure ends every member once, whereas a bug may hit a different member each time.
+    // Require more than one crash of this member, because a power failure crashes every member
+    // once. Apply the threshold to the cluster's total, because a bug may hit a different member
+    // each time.
     const isRepeating = recentCrashes > 1 && total > THRESHOLDS.restartsWarningCount;
     return newProblem("member-crashed", {
       severity: isRepeating ? "WARNING" : "NOTICE",

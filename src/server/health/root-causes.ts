@@ -16,7 +16,7 @@ export function explainSymptoms(found: readonly KnownProblem[], leaderId: bigint
   const symptoms = roots
     .filter(({ code }) => PROBLEMS[code].kind === "symptom")
     .map((symptom) => withCauses(symptom, causes, leaderId));
-  // An error rate makes a less useful headline than its cause.
+  // List failed requests after the causes, because a cause is a better headline than an error rate.
   return [
     ...symptoms.filter(({ code }) => code !== "failed-requests"),
     ...causes,
@@ -29,9 +29,11 @@ function explains(cause: KnownProblem, effect: KnownProblem, leaderId: bigint): 
   if (!PROBLEMS[cause.code].explains.includes(effect.code)) return false;
   if (severityRank(cause) < severityRank(effect)) return false;
   if (effect.memberId === 0n || effect.memberId === cause.memberId) return true;
-  // If the whole cluster is failing, every member is affected, and none of them is to blame.
+  // A cluster-wide problem (member ID 0) explains one member's problem only if it is critical,
+  // because then the whole cluster is failing and every member is affected.
   if (cause.memberId === 0n) return cause.severity === "CRITICAL";
-  // Every follower that is running depends on the leader's network connection.
+  // One member's problem explains another's only if it concerns the leader's network links, on
+  // which every follower depends. It does not explain an unreachable follower, which may be down.
   const isLeaderLink = cause.memberId === leaderId && cause.code.startsWith("link-");
   return isLeaderLink && effect.code !== "member-unreachable";
 }
@@ -41,7 +43,8 @@ function withCauses(
   causes: readonly KnownProblem[],
   leaderId: bigint,
 ): KnownProblem {
-  // A member depends on the leader and the network, but not on another follower.
+  // For one member's symptom, list only causes in that member, the leader, the network or the whole
+  // cluster, because a member does not depend on other followers.
   const summaries = causes
     .filter(
       ({ code, memberId }) =>

@@ -101,7 +101,7 @@ export class StarvationMeter {
     }
   }
 
-  /** Returns when a spot check is late. */
+  /** Measures how late the tick timer fires, until one of the random spot checks is late. */
   *#measureTicks(): Task {
     const { clock, options } = this.#deps;
     this.#beginSleep(options.tickMs);
@@ -119,7 +119,7 @@ export class StarvationMeter {
     } finally {
       ticks.cancel();
     }
-    // The same delay may have made a tick overdue.
+    // Whatever delayed the spot check may have delayed the pending tick too, so record that now.
     this.#endSleep();
   }
 

@@ -91,13 +91,16 @@ export class WaitMonitor {
     this.#updateLags(nowMs);
     this.#absence.update(nowMs);
     this.#absence.probe();
-    // The requests that arrive between two pauses succeed, which says nothing about the others.
+    // Successful requests do not end a streak of pauses. Requests that arrive between two pauses
+    // succeed, even while those that arrive during a pause time out.
     this.#pauses.update(nowMs, /* successCount */ 0, pauses.tickDelayMs > LONG_PAUSE_MS);
 
-    // The request counters would not do for reads, because serializable ones keep succeeding.
+    // Track linearizable reads directly. The request counters would hide their failure, because
+    // they include serializable reads, which keep succeeding.
     const { waitingSinceMs } = reads;
     this.#reads.update(nowMs, reads.servedCount, nowMs - (waitingSinceMs ?? nowMs) > LONG_READ_MS);
-    // The clients may have moved to other members, so find out when this one has recovered.
+    // Only a successful read ends a failure streak, but the clients may have moved to other
+    // members. If no read is waiting, issue one to find out whether this member has recovered.
     const needsProbe = isLongWait(this.#reads.durationMs) && waitingSinceMs === undefined;
     if (needsProbe && !this.#isBlocked) reads.wait(IGNORE_RESULT);
 
@@ -107,7 +110,7 @@ export class WaitMonitor {
   }
 
   report(): Waits {
-    // A wait may have ended since the last tick, and so may a pause.
+    // Update the measurements first, because a wait or a pause may have ended since the last tick.
     const nowMs = this.#deps.clock.monotonicMs();
     this.#updateLags(nowMs);
     this.#absence.update(nowMs);
@@ -131,7 +134,8 @@ export class WaitMonitor {
     const { raft, backend, peerStatus } = this.#deps;
     // A blocked member counts as if the next write were already waiting.
     this.#commits.update(nowMs, raft.commit, this.#isBlocked ? raft.commit + 1 : raft.lastIndex);
-    // A follower that receives no entries does not learn of their commit either.
+    // Use the peers' applied indexes too, because the commit index of a follower that receives no
+    // entries does not advance, so the follower would appear to have no lag.
     const committed = Math.max(raft.commit, peerStatus.highestAppliedIndex);
     this.#applies.update(nowMs, backend.appliedIndex, committed);
   }
@@ -181,7 +185,8 @@ class Absence {
     reads.wait({
       ready: () => {
         this.#isProbing = false;
-        // The leader may have confirmed the read before another pause.
+        // If contact was lost again after the read was sent, the read does not prove that this
+        // member is up to date, because the leader may have confirmed it before that gap.
         if (sentMs >= this.#overdueMs) this.sinceMs = undefined;
       },
       fail: () => {
@@ -192,8 +197,9 @@ class Absence {
 }
 
 /**
- * Measures how long an index takes to reach a goal that keeps moving. It times one value of the
- * goal after the other, so it detects slow progress as well as none.
+ * Measures how long an index takes to reach a goal that keeps moving. It takes the goal's current
+ * value as a target, times how long the index needs to reach it, and then repeats. This detects an
+ * index that advances too slowly, as well as one that is stuck.
  */
 class IndexLag {
   durationMs = 0;

@@ -324,7 +324,10 @@ export class ConsistencyCheck {
     }
   }
 
-  /** True if every member has this member's current data, and none of them has any doubt. */
+  /**
+   * True if every peer has the same data as this member at its current index, no peer is disputed,
+   * and no member holds an unverified copy (see provenance.ts).
+   */
   #isUnanimous({ peers, copies }: Round): boolean {
     const [own] = this.#localSamples([]);
     const agrees = ({ samples: [current] = [], disputedBy }: PeerChecksums): boolean =>
@@ -476,7 +479,8 @@ function peerChecksumsOf(
   response: ChecksumsResponse,
 ): PeerChecksums | undefined {
   const { samples, restored, quarantined: isQuarantined, unverifiedCopies, disputedBy } = response;
-  // The comparison of HashKV, which takes over if the formats differ, needs these too.
+  // Return these fields even if the peer has another checksum format. The members are then compared
+  // by HashKV, and that comparison needs them too.
   const standing = { member, isQuarantined, copies: unverifiedCopies, disputedBy };
   if (response.format !== CHECKSUM_FORMAT) {
     return { ...standing, samples: undefined, restored: undefined };

@@ -63,7 +63,9 @@ export class Provenance {
     this.#copies = new Map(stored?.copies);
     this.#disputes = new Map(stored?.disputes);
     this.#isLost = stored?.isLost ?? false;
-    // A lost dispute may be about any entry in the log.
+    // The corrupted file may have recorded a dispute at any index. This member therefore counts as
+    // an unverified copy as of its last entry, so that a comparison at an earlier index cannot
+    // clear it.
     if (this.#isLost && !this.#copies.has(memberId)) this.#copies.set(memberId, raft.lastIndex);
     this.#savedState = this.#isLost ? undefined : this.#state();
   }
@@ -156,7 +158,8 @@ export class Provenance {
     if (state === this.#savedState) return;
     const copies = [...this.#copies];
     const disputes = [...this.#disputes];
-    // An empty file is deleted, so that its corruption cannot cast doubt on an undisputed witness.
+    // Delete the file if there is nothing to record. An empty file could still become corrupted,
+    // and the member would then withhold snapshots and backups for no reason.
     if (copies.length === 0 && disputes.length === 0) records.remove(Records.provenance);
     else records.write(Records.provenance, { copies, disputes, isLost: this.#isLost });
     this.#savedState = state;

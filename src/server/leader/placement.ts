@@ -53,12 +53,15 @@ const OPERATOR_HOLD_MS: number = 60 * 60_000;
 const DISK_HOLD_DOWN_MS: number = 60 * 60_000;
 /** The limit of every exponential backoff. */
 const MAX_BACKOFF_MS: number = 32 * 60_000;
-/** Setbacks are remembered for several times the longest backoff, up to this count. */
+/** Setbacks are remembered for several times the longest backoff. */
 const SETBACK_MEMORY_MS: number = 6 * 60 * 60_000;
 const MAX_SETBACKS = 64;
-/** For this long after a transfer, a long wait is blamed on the new leader. */
+/**
+ * How long a leader that was chosen for its settings stays on probation. During that time, it is
+ * assumed to be the cause if a voter's writes become blocked.
+ */
 const PROBATION_MS: number = 5 * 60_000;
-/** For how many election timeouts a leader on probation may replicate nothing. */
+/** A leader on probation steps down after replicating nothing for this many election timeouts. */
 const PROBATION_WAIT_TIMEOUTS = 3;
 
 /**
@@ -97,11 +100,14 @@ export class LeaderPlacement {
   #lastFollowedMs: number;
   #chosenByOperatorAtMs = Number.NEGATIVE_INFINITY;
   #gaveUpAtMs = Number.NEGATIVE_INFINITY;
-  /** Every member keeps these, because any of them may be the next to decide. Oldest first. */
+  /**
+   * The voters' setbacks, oldest first. Followers record them too, because any follower may become
+   * the leader that chooses the next transfer.
+   */
   #setbacks: (Omit<Setback, "agoMs"> & { readonly atMs: number })[] = [];
   /** Set if a less preferred voter has transferred leadership to this member. */
   #probation: { readonly sinceMs: number; readonly unhungIds: Set<bigint> } | undefined;
-  /** The last result of `#blockedPosition`, and how many further checks have had the same. */
+  /** The last result of `#blockedPosition`, and for how many checks it has not changed. */
   #blocked: { readonly position: number | undefined; checks: number } | undefined;
 
   constructor(deps: LeaderPlacementDeps) {
@@ -170,8 +176,9 @@ export class LeaderPlacement {
   }
 
   /**
-   * Returns how many voters should campaign before this one, now that the leader is gone. There is
-   * no time to poll. If old reports make two voters disagree, they risk only a split vote.
+   * Returns how many voters should campaign before this one, now that the leader is gone. It uses
+   * cached reports, because there is no time to poll. Two voters may therefore compute different
+   * rankings, but the worst outcome is a split vote.
    */
   failoverRank(): number {
     const { raft, memberId, peerStatus } = this.#deps;
@@ -192,7 +199,10 @@ export class LeaderPlacement {
     });
   }
 
-  /** Only the leader knows how far a member lags. */
+  /**
+   * Returns whether a voter's data is current or lagging. Only the leader tracks the progress of
+   * replication, so on a follower, every voter counts as current.
+   */
   #freshnessOf(id: bigint, report: MemberReport | undefined): DataState {
     const { raft, memberId } = this.#deps;
     const match = raft.status().progress.get(id)?.match;
@@ -265,7 +275,8 @@ export class LeaderPlacement {
     const { raft, memberId, network, options } = this.#deps;
     const { confState, progress } = raft.status();
     const raftPeerIds = confState.voters.filter((id) => this.#silentMs(id) < SILENCE_LIMIT_MS);
-    // Among equals, the fastest disk wins. An unknown latency must be finite to be subtracted.
+    // Sort by disk latency first, so that the fastest disk wins among voters of equal rank. An
+    // unknown latency is Infinity, which is capped because Infinity - Infinity is NaN.
     const latencyOf = ({ report }: Voter): number =>
       Math.min(worstLatencyMs(report?.walSyncMs ?? []), Number.MAX_VALUE);
     const ranked = rankVoters(
@@ -286,7 +297,7 @@ export class LeaderPlacement {
         readyMs.set(id, this.#elapsedMs(connectedAtMs));
       }
     }
-    // The next leader would have to send the snapshot again.
+    // Avoid a transfer while sending a snapshot, because the next leader would have to resend it.
     const isSendingSnapshot = [...progress.values()].some(({ state }) => state === "snapshot");
     return {
       leader,
@@ -334,13 +345,18 @@ export class LeaderPlacement {
     return this.#elapsedMs(this.#probation.sinceMs) < PROBATION_MS;
   }
 
-  /** Reports whether a voter's writes have been blocked under this leader for no local cause. */
+  /**
+   * Reports whether a voter that was working earlier in this probation now has blocked writes, and
+   * neither its own disk nor its own data explains that. Also updates `unhungIds`, the voters that
+   * have been seen working.
+   */
   #findNewWait(voters: readonly RankedVoter[]): boolean {
     const { unhungIds } = this.#probation!;
     let hasFound = false;
     for (const { id, report, data, isDiskSlow, isDiskHung } of voters) {
       const waits = report?.waits;
-      // A disk is declared slow only after several writes, which is too late if each takes seconds.
+      // Check the individual disk waits too. `isDiskSlow` is set only after several slow writes,
+      // and if each takes seconds, the leader would be blamed before then.
       const diskWaitsMs = [report?.diskHangMs ?? 0, ...(report?.walSyncMs ?? [])];
       const hasDiskCause =
         isDiskSlow || isDiskHung || diskWaitsMs.some((ms) => ms >= CHECK_INTERVAL_MS);
@@ -349,7 +365,8 @@ export class LeaderPlacement {
         continue;
       }
       const longestMs = Math.max(waits.commitMs, waits.applyMs, waits.writeMs);
-      // A voter that is catching up after a restart or a pause reports that its reads are waiting.
+      // A voter counts as working only if its reads are not waiting either. That excludes a voter
+      // that is still catching up after a restart or a pause, which is not the leader's fault.
       if (Math.max(longestMs, waits.readMs) < CHECK_INTERVAL_MS) unhungIds.add(id);
       else if (isLongWait(longestMs) && unhungIds.has(id)) hasFound = true;
     }
@@ -357,8 +374,10 @@ export class LeaderPlacement {
   }
 
   /**
-   * Counts checks instead of time, so that this member's pauses are excluded. Outside probation, it
-   * waits until the blocked writes have timed out, because a slow link may still deliver them.
+   * Reports whether replication has been stuck for so long that this leader should step down. The
+   * duration is counted in checks, so that a pause of this process does not add to it. A leader
+   * that is not on probation waits for the whole request timeout, because a slow link may still
+   * deliver the blocked writes.
    */
   #hasStoppedReplicating(): boolean {
     const { options } = this.#deps;
@@ -374,21 +393,23 @@ export class LeaderPlacement {
   }
 
   /**
-   * Returns a number that grows with any progress toward the next commit. Undefined unless an entry
-   * is waiting only for followers, and they could elect a leader without this member.
+   * Returns a number that grows with any progress toward the next commit. Returns undefined if
+   * stepping down would not help: either no entry is waiting only for the followers, or the
+   * followers could not elect a leader without this member.
    */
   #blockedPosition(): number | undefined {
     const { raft, memberId, options, peerStatus } = this.#deps;
     if (raft.stableIndex <= raft.commit || raft.isWriteOverdue) return undefined;
     const { confState, progress } = raft.status();
-    // A follower whose WAL is hung is silent.
+    // This also excludes followers with a hung WAL, because they stop responding to heartbeats.
     const responsive = confState.voters.filter(
       (id) =>
         id !== memberId && this.#silentMs(id) < options.electionMs && !raft.awaitsSnapshot(id),
     );
     if (responsive.length < quorumOf(confState.voters.length)) return undefined;
     if (!responsive.map(peerStatus.lastCopies()).includes("usable")) return undefined;
-    // The followers that are ahead of the quorum do not bring the commit any closer.
+    // Leave out the most advanced followers, which are too few to form a quorum with the leader.
+    // Their progress does not bring the next commit any closer.
     return responsive
       .map((id) => progress.get(id)!.match)
       .sort((a, b) => b - a)
@@ -405,7 +426,8 @@ export class LeaderPlacement {
       const electionMs = numericSetting(peerStatus.lastContact(id)?.report, "election-timeout");
       return Math.max(longestMs, electionMs ?? 0);
     }, options.electionMs);
-    // Every voter campaigns within twice its election timeout.
+    // Delay this member's next campaign until every other voter has had a chance to campaign, which
+    // takes up to twice that voter's election timeout.
     raft.stepDown(Math.ceil((2 * longestElectionMs) / options.tickMs));
     wake();
   }

@@ -4,7 +4,7 @@
 // The criteria, most important first:
 //
 //   data               usable and current, then usable but lagging, then anything else
-//   hung-disk       a leader with a hung disk stops the whole cluster
+//   hung-disk          a leader with a hung disk stops the whole cluster
 //   reachability       a running voter that the leader cannot reach serves no clients
 //   slow-disk          a leader with a slow disk only adds latency
 //   priority           --leader-priority
@@ -108,13 +108,20 @@ export function isSilent(link: PeerLink | undefined): boolean {
   return link !== undefined && link.silentMs > 0;
 }
 
-/** A voter that no member reaches is down, and a different leader would not help it. */
+/**
+ * Reports whether the voter responds to this member or to another voter. If it does not, it is
+ * considered down, and the ranking ignores its links, because no other leader could reach it
+ * either.
+ */
 function isRunning(voter: Voter, voters: readonly Voter[]): boolean {
   if (voter.data !== "unknown") return true;
   return voters.some((other) => workingMs(linkOf(other, voter)) >= SILENCE_LIMIT_MS);
 }
 
-/** A probe needs both directions, so either end notices a one-way failure. */
+/**
+ * Reports whether the link between two voters is down. One voter's report is enough, even for a
+ * one-way failure, because a probe and its response use both directions.
+ */
 function isLinkDown(one: Voter, other: Voter): boolean {
   if (one.raftPeerIds?.includes(other.id) || other.raftPeerIds?.includes(one.id)) return false;
   return isSilent(linkOf(one, other)) || isSilent(linkOf(other, one));

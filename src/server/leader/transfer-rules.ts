@@ -3,18 +3,20 @@
 // A transfer delays writes and restarts the TTL of every lease, so a tie never causes one, and each
 // reason has its own hysteresis:
 //
-//   hung-disk       none, because any working voter is better
+//   hung-disk          none, because any working voter is better
 //   reachability       the voter's links have worked for 5 s
 //   slow-disk          a quorum has much faster disks (disk-comparison.ts)
 //   priority and       the voter's links have worked for 30 s, and no operator has chosen this
 //   election-timeout   leader
 //   blocked-writes     none, because it undoes a transfer that only the settings had asked for
 //
-// Each voter has one backoff. Except for a hung disk, it waits twice as long each time that it
-// loses leadership or fails to take over, so that leadership stops returning to a flapping host or
-// link. A voter that has given up leadership because of its disk gets it back only to end an
-// outage. If leading is what makes a disk slow, leadership therefore visits each member once and
-// then stays.
+// Each voter has a backoff, during which leadership is not transferred to it. The backoff doubles
+// each time that the voter loses leadership or fails to take over, so that leadership stops
+// returning to a flapping host or link. A leader with a hung disk ignores the backoff.
+//
+// For an hour after a voter has given up leadership because of its disk, it gets leadership back
+// only to end an outage. If the load of leading is what makes a disk slow, leadership therefore
+// moves to each member at most once in that hour, instead of circulating constantly.
 
 import { quorumOf } from "../../raft/quorum.ts";
 import { numericSetting } from "../../wire/health-report.ts";
@@ -33,14 +35,26 @@ export const REASONS = [
 ] as const;
 export type Reason = (typeof REASONS)[number];
 
-/** Outlasts the startup of a host's other services, and most crash loops. */
+/**
+ * How long a voter's links must have worked before it gets leadership because of its settings. This
+ * outlasts the startup of a host's other services, and most crash loops.
+ */
 const STABLE_MS = 30_000;
-/** How long a voter that has lost leadership is first passed over as the cure for a fault. */
+/**
+ * The initial backoff for transfers that respond to a fault, such as a slow disk. After a setback,
+ * a voter is not the target of such a transfer for this long.
+ */
 const FAULT_BACKOFF_MS = 5000;
-/** A hung leader has no writes to lose, so it repeats a failed transfer at a fixed interval. */
+/**
+ * How soon a leader with a hung disk retries a failed transfer. There is no exponential backoff,
+ * because another attempt cannot harm writes that are already blocked.
+ */
 const HUNG_RETRY_MS = 3000;
 
-/** An observation of this member that counts toward a voter's backoff. */
+/**
+ * An occasion on which this member saw a voter lose leadership or fail to take it over. Setbacks
+ * lengthen the voter's backoff.
+ */
 export interface Setback {
   readonly memberId: bigint;
   readonly agoMs: number;
@@ -60,7 +74,10 @@ export interface Situation {
   readonly hasFailedProbation: boolean;
   /** True if the leader's disk has been slow throughout a period in which it has led. */
   readonly isSteadilySlow: boolean;
-  /** True if only a fault justifies a transfer now. */
+  /**
+   * True if priorities and election timeouts must not cause a transfer now, because an operator has
+   * chosen this leader or it is sending a snapshot. A fault can still cause one.
+   */
   readonly isHeld: boolean;
   readonly electionMs: number;
   /** The limit of the exponential backoff. */
@@ -91,7 +108,9 @@ function backoffMs(baseMs: number, count: number, maxMs: number): number {
 
 function reasonToPrefer(voter: RankedVoter, situation: Situation): Reason | undefined {
   const { leader } = situation;
-  // The leader's slow disk counts against it only if the transfer would help, or as a tie.
+  // Decide whether to treat the leader's disk as slow in this comparison. If the voter's disk is
+  // slow, use the leader's actual state, so that two slow disks tie and the next criterion decides.
+  // Otherwise, treat it as slow only if a transfer to this voter would make writes faster.
   const isDiskSlow = voter.isDiskSlow ? leader.isDiskSlow : curesSlowDisk(voter, situation);
   const criterion = advantageOf(voter, { ...leader, isDiskSlow });
   if (criterion !== undefined) return criterion === "data" ? undefined : criterion;
@@ -109,8 +128,8 @@ function curesSlowDisk(voter: RankedVoter, situation: Situation): boolean {
     !isDiskSlow &&
     !isDiskHung &&
     isMuchFaster(report.walSyncMs, leader.report?.walSyncMs ?? []);
-  // An etcd member reports no latency. It is keeping up, so it counts toward the quorum, but it is
-  // never chosen for its disk.
+  // An etcd member does not report its disk latency. If it keeps up with the log, it counts toward
+  // the quorum of fast disks, but it is never the target of a slow-disk transfer.
   const fast = ranked.filter((one) => readyMs.has(one.id) && (!one.report || isFast(one)));
   return isFast(voter) && fast.length >= quorumOf(ranked.length);
 }
@@ -121,15 +140,18 @@ function isJustified(reason: Reason, voter: RankedVoter, situation: Situation): 
   if (reason === "hung-disk") return haveNoneWithin(failures, HUNG_RETRY_MS);
   const { report } = voter;
   const { leader, electionMs, maxWaitMs, isHeld } = situation;
-  // The followers would time out between two of its heartbeats.
+  // Reject a voter whose heartbeat interval exceeds half of this member's election timeout. If that
+  // voter led, its followers could time out between two heartbeats.
   if (2 * (numericSetting(report, "heartbeat-interval") ?? 0) > electionMs) return false;
   const hasBackedOff = (counted: readonly Setback[]): boolean =>
     haveNoneWithin(counted, backoffMs(FAULT_BACKOFF_MS, counted.length, maxWaitMs));
   const involuntary = setbacks.filter(({ kind }) => kind !== "handed-over");
   if (reason === "blocked-writes") return hasBackedOff(involuntary);
   if (reason === "reachability") {
-    // An arbiter that has handed leadership back must be available again without delay. That
-    // cannot cause flapping, because the way back has its own backoff.
+    // A stand-in is a voter that would rank below the leader if both reached the same peers, such
+    // as a low-priority arbiter. It is expected to hand leadership back, so doing that does not
+    // count toward its backoff. This cannot cause flapping, because the transfer back to the
+    // preferred voter has its own backoff.
     const { unreachedCount } = leader;
     const isStandIn = advantageOf(leader, { ...voter, unreachedCount }) !== undefined;
     const counted = isStandIn ? involuntary : setbacks;
@@ -152,13 +174,15 @@ function hasStableLinks(voter: RankedVoter, situation: Situation, periodMs: numb
   if ((readyMs.get(voter.id) ?? 0) < periodMs) return false;
   return ranked.every((peer) => {
     const link = linkOf(voter, peer);
-    // Two Quorate members measure their link, unless an error such as a TLS failure prevents it.
+    // A missing measurement is normal if either member has no report, as with etcd. Between two
+    // members that do report, it means that probes fail with an error such as a TLS failure.
     if (link === undefined) return peer === voter || !voter.report || !peer.report;
     // The ranking has already counted a link that is down.
     if (isSilent(link)) return true;
     const leadersLink = linkOf(leader, peer);
     if (leadersLink === undefined || isSilent(leadersLink)) return workingMs(link) >= periodMs;
-    // The restart of a third member interrupts the leader's link too, and is not the voter's fault.
+    // If the peer has restarted recently, all links to it are new, which is not the voter's fault.
+    // It is therefore enough that the voter's link has worked about as long as the leader's.
     return workingMs(link) >= Math.min(periodMs, leadersLink.responsiveMs - SILENCE_LIMIT_MS);
   });
 }

@@ -28,7 +28,10 @@ import { MAX_SAMPLE_KEYS } from "./records.ts";
 
 /** The length of each list in a response. It bounds the time to encode the response. */
 export const MAX_LISTED_LEASES = 1000;
-/** Two members' times for one renewal differ by the delays of the renewal and of their reports. */
+/**
+ * Two members' records count as the same renewal if their times are this close. The times differ
+ * because forwarding the renewal and collecting the reports both take time.
+ */
 const SAME_RENEWAL_MS = 1000;
 const KEY_COST_US = 1;
 const ROW_COST_US = 5;
@@ -58,7 +61,8 @@ export function* selectLeases(
   revisionTimes: () => (revision: number) => TimeWindow,
 ): Steps<Selection> {
   const prefix = latin1(request.prefix);
-  // If a snapshot is installed meanwhile, the old leases still match the old index.
+  // Keep using this key index even if a snapshot replaces it during the scan, because the leases
+  // that are being iterated refer to its slots.
   const { index } = mvcc;
   const matches = new TopList(limitOf(request), compareMatches);
   const lockKeys = new TopList(limitOf(request), compareLockKeys);
@@ -110,7 +114,10 @@ function limitOf({ limit }: LeasesRequest): number {
   return limit > 0 ? Math.min(limit, MAX_LISTED_LEASES) : MAX_LISTED_LEASES;
 }
 
-/** Sessions have keys and a short TTL, so this puts them before leases that only expire data. */
+/**
+ * Sorts leases with keys first, and then by ascending TTL. That puts client sessions, which have
+ * keys and a short TTL, before leases that only serve to expire data.
+ */
 function compareMatches(a: Match, b: Match): number {
   return (
     Math.sign(b.keyCount) - Math.sign(a.keyCount) ||
@@ -173,13 +180,17 @@ export function* addReports(
   return { ...selection, expired: expired.take(), expiredCount: expired.count, recordedMs, errors };
 }
 
-/** `completeMs` is for how long every member has been recording, or -1. */
+/**
+ * Determines a lease's last renewal from the members' observations. `completeMs` is how far back
+ * the records of all members reach, or -1 if that is unknown.
+ */
 function lastRenewalOf(seen: readonly LeaseObservation[], completeMs: number): LastRenewal {
   const [last] = seen.flatMap(({ served }) => served ?? []).sort((a, b) => a.ageMs - b.ageMs);
   const leaderAgeMs = seen.find(({ isLeader }) => isLeader)?.renewalAgeMs ?? -1;
   if (last !== undefined) {
     const matchesLeader = leaderAgeMs >= 0 && last.ageMs <= leaderAgeMs + SAME_RENEWAL_MS;
-    // The leader may have reported a renewal whose response was still on its way to a follower.
+    // If all members' records reach back to `last`, no member has served a later renewal. The
+    // leader may still know of a very recent one, whose response had not reached the follower yet.
     const isUncontested = last.ageMs <= completeMs && leaderAgeMs < SAME_RENEWAL_MS;
     if (matchesLeader || isUncontested) return last;
   }

@@ -133,7 +133,10 @@ export class LeaseRecords {
     if (list.length > MAX_ENDED_LEASES) list.shift();
   }
 
-  /** Returns undefined for a lease that a client has revoked, or that was never renewed. */
+  /**
+   * Returns the list in which to record a lease that has ended. Returns undefined for a lease that
+   * a client has revoked, or that was never renewed.
+   */
   #listFor(
     lease: Lease,
     timer: Readonly<LeaseTimer> | undefined,
@@ -142,7 +145,9 @@ export class LeaseRecords {
     const served = servedOf(lease);
     const wasRenewedHere = served !== null && !served.isGrant;
     if (timer === undefined) {
-      // Only half the TTL is required, because the leader's response may have arrived late.
+      // Without the leader's timer, this member can only infer an expiry from the time since the
+      // last renewal that it served. Half the TTL is enough, because that renewal was recorded when
+      // the leader's response arrived, which may have been late.
       return wasRenewedHere && nowMs - served.atMs >= (1000 * lease.ttl) / 2
         ? this.#renewed
         : undefined;

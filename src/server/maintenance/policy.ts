@@ -221,7 +221,8 @@ function decideRetentionCut(inputs: PolicyInputs): Decision | undefined {
   const minGainBytes = MIN_COMPACTION_GAIN * quotaBytes;
   const minRevision = revisionToReclaim(inputs, minGainBytes);
   if (historyBytes < minGainBytes || retainedRevision >= minRevision) return undefined;
-  // If live data alone is near the target, reaching it would discard all history.
+  // Unless NOSPACE is already active, aim to reclaim only half of the history at a time. If live
+  // data alone is near `RETENTION_TARGET`, reaching that target would discard all history.
   const maxBytes = inputs.isNoSpace ? historyBytes : Math.max(minGainBytes, historyBytes / 2);
   const excessBytes = inUseBytes - RETENTION_TARGET * quotaBytes;
   const target = revisionToReclaim(inputs, Math.min(excessBytes, maxBytes));

@@ -135,7 +135,8 @@ export class Reactions implements ApplyListener {
   }
 
   quotaExceeded(waiter: Waiter | undefined): void {
-    // A learner has no writes to reject, and a standby with a full quota must not stop the voters.
+    // A learner does not raise NOSPACE for entries that it merely replicates. The alarm is
+    // cluster-wide, so a standby with a full quota would block writes on the voters.
     if (waiter === undefined && this.#deps.raft.isLearner) return;
     this.#deps.admission.spaceAlarm.raise(waiter);
   }
@@ -192,8 +193,9 @@ export class Reactions implements ApplyListener {
    */
   advanced(submittedCommit: number): void {
     const { raft, state, snapshots, cluster } = this.#deps;
-    // A crash can lose the WAL's latest commit index. The database is then ahead of Raft until Raft
-    // has returned the entries in between again, which can take several Ready cycles.
+    // A crash can lose the WAL's latest commit index, so after a restart, the database can be ahead
+    // of Raft's applied index. Record no snapshot until Raft has caught up, which can take several
+    // Ready cycles.
     if (state.appliedIndex <= raft.applied) {
       // A snapshot record must not be ahead of the commit index in the WAL.
       snapshots.log.recordIfDue(Math.min(state.appliedIndex, submittedCommit));

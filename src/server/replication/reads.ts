@@ -266,7 +266,7 @@ export class Reads implements ReadBarrier {
     this.#postponedBytes += sizeBytes;
     let isWaiting = true;
     const release = (): void => {
-      // `fail` follows a `ready` that throws.
+      // This can run twice, because `fail` is called if `ready` throws.
       if (isWaiting) this.#postponedBytes -= sizeBytes;
       isWaiting = false;
     };
@@ -335,7 +335,8 @@ export class Reads implements ReadBarrier {
    * working disk, a confirmed read waits for as long as its client does, as in etcd.
    */
   expireDuringHang(): void {
-    // No Ready cycle begins during a hang, and only reads that are part of a round time out.
+    // A queued read can time out only once it is part of a ReadIndex round. The Ready loop normally
+    // starts those rounds, but it is blocked during a hang, so start one here.
     this.maybeStartRound();
     const expiredBeforeMs = this.#clock.monotonicMs() - this.#timeoutMs;
     const expired = this.#unapplied.filter(({ sinceMs }) => sinceMs < expiredBeforeMs);

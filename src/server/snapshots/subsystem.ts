@@ -58,7 +58,8 @@ export function createSnapshots(core: MemberCore, deps: SnapshotSubsystemDeps): 
     ...core,
     watch: deps.watch,
     snapshots: log,
-    // The next snapshot must fit too. History is limited only while memory is short.
+    // Keep the replaced database only if the disk still has space for another snapshot, and memory
+    // is not short. `maxHistoryRecords` is finite only while memory is short.
     canRetain: (sizeBytes) =>
       sizeBytes < spareDiskBytes() && !Number.isFinite(memory.maxHistoryRecords),
     onReplaced: deps.onInstalled,

@@ -135,16 +135,18 @@ export class WalCatchUp implements CompactedLog {
     const growthBytes = REPLAY_GROWTH_RATIO * wal.sizeBytesFrom(next - 1);
     const fitsQuota = backend.sizeBytes + growthBytes <= quotaBytes;
     const hasAutoMaintenance = options.autoMaintenance === "on";
-    // A quota that counts live data cannot be exceeded by a replay.
+    // Send a snapshot if the replay could grow the follower's file beyond the quota. That is no
+    // risk for a Quorate follower with auto-maintenance, because its quota counts only live data.
     if (!fitsQuota && (!hasAutoMaintenance || runsEtcd(id))) return false;
-    // After a long absence, the follower's file may be larger than this one. That is harmless only
-    // if its quota counts live data.
+    // Prefer the WAL to sending a large database, but only if all quotas count live data.
+    // `fitsQuota` is based on this member's file, and after a long absence, the follower's file may
+    // be larger.
     const isLarge = backend.sizeBytes >= LARGE_DATABASE_BYTES;
     if (isLarge && fitsQuota && hasAutoMaintenance && !hasEtcdPeer()) return true;
     return raft.commit - next < options.snapshotCatchupEntries && next > raft.compactedTerms.first;
   }
 
-  /** Reports whether the WAL still reaches back to `index`, and may do so. */
+  /** Reports whether the WAL still reaches back to `index`, and keeping it fits the budget. */
   #isWithinBudget(index: number): boolean {
     const { wal, backend, options } = this.#deps;
     const budgetBytes = Math.max(MIN_BUDGET_BYTES, BUDGET_DATABASE_RATIO * backend.sizeBytes);

@@ -92,7 +92,10 @@ export class ClientTable {
   readonly #rows = new Map<string, ClientRow>();
   #writerCount = 0;
   #readerCount = 0;
-  /** Writes come with a cached time, which can be much older than this on an idle member. */
+  /**
+   * When `decayWriters` last ran. It is a lower bound for the time of a write, because
+   * `recordWrite` receives a cached time, which can be far in the past on an idle member.
+   */
   #lastDecayMs = 0;
   readonly #overflow: ClientReads = { client: undefined, reads: 0, keys: 0, bytes: 0 };
 
@@ -231,7 +234,8 @@ export class ClientTable {
   #rowOf(clientInfo: ClientInfo, user: string, cached: ClientRow | null): ClientRow {
     // Credentials belong to a request, so one connection can carry several users.
     if (cached !== null && cached.client.user === user) {
-      // If the cached row is not in the table, another connection may have added its own.
+      // If the cached row is not in the table, another connection of the same client may have added
+      // a new row, which takes precedence.
       return cached.isInTable ? cached : (this.#rows.get(cached.id) ?? cached);
     }
     const client = identifyCaller(clientInfo, user);

@@ -67,7 +67,8 @@ export class EventLog {
     const wasQuarantined = last?.kind === "quarantine";
     if (isQuarantined === wasQuarantined) this.#recordStartup();
     if (isQuarantined) {
-      // A repair event would mean that the quarantine has ended.
+      // Mention the repairs in the quarantine event. A separate "repair" event would be taken to
+      // mean that the quarantine has ended.
       const text = ["Quarantined: the database is corrupted", ...repairs].join("; ");
       if (!wasQuarantined) this.record("quarantine", text, { failed: true });
     } else if (wasQuarantined || repairs.length > 0) {

@@ -56,7 +56,8 @@ export function* scanFoldedPrefixes({ index, spaceUsage }: Mvcc): Steps<FoldedPr
         countOldRecord(folded, key, history.foundSizeBytes);
         if (++oldRecordCount % OLD_RECORDS_PER_STEP === 0) yield STEP_US;
       }
-      // A compaction may have freed the rest of this history, and the remaining slots.
+      // If a compaction ran during a yield, it may have freed the rest of this key's history and
+      // the remaining slots of this batch. Start a new batch after this key.
       if (index.compactCount !== compactCount) {
         from = `${key}\0`;
         break;

@@ -23,7 +23,10 @@ import { TopKeysScan } from "./usage.ts";
 const SAMPLE_INTERVAL_MS = 10_000;
 /** How often to check which prefixes have gained keys. */
 const GROWTH_CHECK_INTERVAL_MS = 60_000;
-/** Exponential decay per check, which makes a steady count cover 10 minutes. */
+/**
+ * The factor by which the count of lock attempts decays at each check. At a steady rate, the count
+ * then equals the attempts of about 10 minutes.
+ */
 const LOCK_ATTEMPT_DECAY = 0.9;
 /**
  * Minimum time to cache the result of a key scan (usage.ts), because `etcdctl top` polls every
