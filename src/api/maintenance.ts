@@ -236,10 +236,14 @@ function* sendSnapshot(member: MaintenanceContext, call: StreamCall): Task {
 }
 
 /**
- * Throws an RpcFailure once the stream should give up its snapshot, whose pages cannot be reused. A
- * snapshot holds back at most its own size, because pages that are written later are not pinned. A
- * client that keeps reading may therefore take as long as it likes, unless several snapshots
- * together hold back a multiple of the database, and this one is old enough to be among the causes.
+ * Throws an RpcFailure once the stream should give up its snapshot, whose pinned pages cannot be
+ * reused. That happens if the pinned bytes exceed their allowance, and one of these is true:
+ * - The client has stopped reading.
+ * - All snapshots together pin several times the database's size, and this one is old enough to be
+ * among the causes.
+ *
+ * One snapshot pins at most its own size, because pages that are written later are not pinned. A
+ * single client that keeps reading may therefore take as long as it needs.
  */
 function* limitPinnedBytes(
   { clock, log, backend, options, state }: MaintenanceContext,

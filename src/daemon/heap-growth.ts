@@ -22,7 +22,10 @@ import {
   unaccountedMemoryBytes,
 } from "./telemetry/process-info.ts";
 
-/** Even a small heap takes 50 ms of CPU time to collect. */
+/**
+ * The growth that a busy member allows even for a small heap, because a full collection takes 50 ms
+ * of CPU time however small the heap is.
+ */
 const GROWTH_FLOOR_BYTES = 64 * 1024 * 1024;
 /** With less allowed growth than this, V8 would spend most of its time collecting. */
 const MIN_GROWTH_PERCENT = 20;
@@ -98,7 +101,8 @@ export class BufferCollector {
 
 /** Returns the allowed growth as a percentage of the used heap. */
 export function heapGrowthPercent(usedBytes: number, freeBytes: number, isIdle = false): number {
-  // An idle member collects rarely even without the floor, and would slowly fill it with garbage.
+  // An idle member gets no minimum growth. Its collections are rare anyway, and it would only fill
+  // the extra memory with garbage.
   const floorBytes = isIdle ? 0 : GROWTH_FLOOR_BYTES;
   const growthBytes = Math.min(Math.max(usedBytes, floorBytes), freeBytes / 2);
   return Math.max(MIN_GROWTH_PERCENT, Math.ceil((100 * growthBytes) / usedBytes));

@@ -89,7 +89,8 @@ function loadWithoutLog(deps: ConfigDeps, findings: Findings): Promise<LoadedCon
   return loadConfig({
     ...deps,
     makeLogger({ level, format, outputs }) {
-      // Called only to validate the options. `checkOutputs` checks the files.
+      // Create a real logger only to validate its options. Log files are replaced with stderr, so
+      // that none is created. `checkOutputs` checks those files separately.
       const streams = outputs.map((output) =>
         logFileOf(output) === undefined ? output : "stderr",
       );
@@ -107,7 +108,8 @@ function recordLogLine(
   const details = Object.entries(fields).map(([name, value]) => `${name}: ${String(value)}`);
   const text = details.length === 0 ? message : `${message} (${details.join("; ")})`;
   if (level !== "warn" || message === INVALID_FLAGS) {
-    // A message such as "discovery failed" would mislead, because etcd uses it for any cause.
+    // If the only field is the error, report it without the log message. A message such as
+    // "discovery failed" would mislead, because etcd uses it for any startup failure.
     errors.add(details.length === 1 && "error" in fields ? String(fields["error"]) : text);
   } else (TYPO_WARNING.test(message) ? errors : warnings).add(text);
 }
@@ -240,7 +242,8 @@ async function checkClientCertificate(config: EtcdConfig, findings: Findings): P
     findings.warnings.add(reason);
   if (trustedCaFile === "") return;
   checkCaSubjects(trustedCaFile, findings);
-  // The clients' certificates are not available, but this one is a sample if it has the same CA.
+  // The clients' certificates are not available here. If the CA that is trusted for clients has
+  // also signed the server's certificate, test a handshake with that certificate instead.
   const chain = readCertificates(certFile);
   if (!readCertificates(trustedCaFile).some((ca) => leadsTo(chain, ca))) return;
   const { serverCertError } = await handshakeWithSelf(config.tls, findings);
@@ -269,7 +272,9 @@ async function checkPeerCertificates(config: EtcdConfig, findings: Findings): Pr
       errors.add(`the other members would reject ${file}: ${reason}`);
     const cas = readCertificates(trustedCaFile);
     if (!cas.some((ca) => leadsTo(chain, ca))) reject(`no CA in ${trustedCaFile} has signed it`);
-    // A member that has not switched to the new CA yet prefers the old one.
+    // If two CAs have the same subject and no key ID tells them apart, OpenSSL tries only the
+    // first. A member that has not switched to the new CA yet puts the old one first, so it would
+    // reject a certificate from the new one.
     const isShadowed = cas.some((ca) =>
       rivalsOf(ca, cas, chain).some(
         ({ validFrom, validTo }) =>

@@ -67,7 +67,8 @@ function handleHigherTerm(core: Core, message: Message): boolean {
   const { type } = message;
   const isVote = type === MessageType.MsgVote;
   const isPreVote = type === MessageType.MsgPreVote;
-  // The election timer is paused during a write, so only this shows that the leader stepped down.
+  // The election timer is paused while a write is overdue, so the leader's lease does not expire. A
+  // message from the leader with a higher term is then the only sign that it has stepped down.
   if (core.isWriteOverdue && message.from === core.lead) core.lead = 0n;
   if ((isVote || isPreVote) && isInLease(core) && !isTransfer(message)) {
     core.logger.info(
@@ -469,7 +470,8 @@ function reset(core: Core, term: number): void {
 export function tickLeader(core: Core): void {
   for (const member of core.tracker.members)
     if (member !== core.tracker.self) member.inactiveTicks++;
-  // The followers have nothing to respond to, so the quorum check would fail.
+  // Pause the timers while a write is overdue. The leader sends no heartbeats then, so the
+  // followers have nothing to respond to, and the quorum check would fail.
   if (core.isWriteOverdue) return;
   core.heartbeatElapsed++;
   core.electionElapsed++;

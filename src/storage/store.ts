@@ -205,7 +205,8 @@ export class Store {
    * no prefetch is in flight, at which point only pins can keep the file open and locked.
    */
   closeWhenUnused(done?: () => void): void {
-    // The caller cannot wait for the scan's pin, and may open the file again as soon as it is done.
+    // Release the freelist scan's pin now, because it would keep the file locked. The caller has no
+    // way to wait for that pin, and may reopen the file as soon as `done` is called.
     this.#unpinScannedView();
     this.#isClosing = true;
     this.#closeIfUnused();

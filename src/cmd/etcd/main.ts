@@ -83,7 +83,7 @@ async function run(signals: StopSignals): Promise<void> {
       }),
   };
   async function launch(settings: LoadedConfig): Promise<void> {
-    // The previous member must not stay in memory during a restart.
+    // Drop this callback, because it would keep the previous member in memory during a restart.
     recordExit = undefined;
     try {
       // Imported lazily to keep --version, --help and flag errors fast.

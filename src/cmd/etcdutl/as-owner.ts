@@ -1,6 +1,7 @@
-// Runbooks have root run commands in a directory that belongs to the service user. That user can
-// put a symbolic link anywhere in it, even while the command runs, so no check of the paths would
-// be safe. The command takes that user's identity instead, which also gives new files their owner.
+// The runbooks tell operators to run commands as root, in a directory that belongs to the service
+// user. That user can put a symbolic link anywhere in the directory, even while a command runs, so
+// no check of the paths would be safe. The command therefore switches to that user's identity,
+// which also gives new files the right owner.
 
 import { existsSync, lstatSync, type Stats, statSync } from "node:fs";
 import { userInfo } from "node:os";
@@ -10,7 +11,10 @@ import { NodeDisk } from "../../io/node-disk.ts";
 import type { DataDirOptions } from "../../storage/data-dir.ts";
 import { Exit, ExitCode } from "../common/exit.ts";
 
-/** If the process is root, runs `command` as the data's owner, with paths that work for it. */
+/**
+ * Runs `command`. If the process runs as root, it switches to the data's owner for the duration,
+ * and passes `command` a path to the data directory that this user can access.
+ */
 export async function asOwner(
   paths: DataDirOptions,
   command: (paths: DataDirOptions) => Promise<void>,
@@ -23,7 +27,8 @@ export async function asOwner(
   // The user may be unable to read this installation, so load the addon for file locks now.
   libcFunction("int flock(int fd, int operation)");
   try {
-    // A container's volume is often under a directory that only root can enter.
+    // Enter the directory before giving up root, because a container's volume is often under a
+    // directory that only root can enter. The command can then reach the data as ".".
     process.chdir(dataDir);
     becomeUser(owner);
     await command({ dataDir: new NodeDisk().isDirectory(dataDir) ? dataDir : ".", walDir });
@@ -43,7 +48,11 @@ export async function asOwner(
   }
 }
 
-/** Returns undefined for absent data and for root's, unless a user's link leads to it. */
+/**
+ * Returns the stats of the file whose owner the command should run as. If the data directory or
+ * `member/` is a symbolic link of a user other than root, that file is the link. Otherwise it is
+ * `member/` itself. Returns undefined if there is no data, or if root owns all of these.
+ */
 function findOwner(dataDir: string): Stats | undefined {
   const member = `${dataDir}/member`;
   if (!existsSync(member)) return undefined;

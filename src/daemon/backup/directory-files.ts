@@ -13,8 +13,9 @@ export function directoryFiles(root: string): FileStore {
   return {
     async list(directory, { after = "", limit = Infinity } = {}) {
       try {
-        // One pass can miss both a merged segment, which another process adds meanwhile, and the
-        // files that it replaces. A second pass then sees the merged one.
+        // Read the directory twice. If another process merges segments during the first pass, that
+        // pass can miss both the merged file and the files that it replaces. The second pass then
+        // sees the merged file.
         const path = join(root, directory);
         const names = new Set([...fs.readdirSync(path), ...fs.readdirSync(path)]);
         return [...names]

@@ -53,9 +53,9 @@ export const processMemory: ProcessMemory = {
     BufferPool.clearAll();
     garbageCollector()();
     releaseBuffers();
-    // V8 keeps the pages that it has just emptied, which can be half of a small container. Only a
-    // last-resort collection releases them. It marks the heap at least twice more, so it runs only
-    // if there is more to release than to mark.
+    // V8 keeps the pages that it has just emptied, which can be half of a small container's memory.
+    // Only a last-resort collection releases them. Such a collection marks the heap at least twice
+    // more, so run it only if the memory that it could release exceeds the size of the live heap.
     const heapUsedBytes = getHeapStatistics().used_heap_size;
     if (unaccountedMemoryBytes() < Math.max(USUAL_UNACCOUNTED_BYTES, heapUsedBytes)) return;
     if (HAS_LAST_RESORT_GC) garbageCollector()({ type: "major", flavor: "last-resort" });
@@ -64,7 +64,10 @@ export const processMemory: ProcessMemory = {
   },
 };
 
-/** Dead buffers are freed on background threads, for which a minor collection waits. */
+/**
+ * Returns the memory of dead buffers to the kernel. V8 frees them on background threads, so this
+ * first runs a minor collection, which waits for those threads.
+ */
 function releaseBuffers(): void {
   collectYoungGeneration();
   trimMemory();

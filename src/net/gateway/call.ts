@@ -231,7 +231,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
       () =>
         wasRunning && this.#isUnary ? this.#output.fail(malformedResponse) : this.#output.abort(),
     ];
-    // The steps can throw too, and must not be repeated forever.
+    // A cleanup step that throws can call this method again, so run the steps only the first time.
     closeAfterError(this.#context, error, this.#hasThrown ? [] : steps);
     this.#isDone = this.#hasThrown = true;
   }

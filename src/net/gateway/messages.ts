@@ -179,7 +179,7 @@ export class LargeMessageConverter implements ResponseStream {
   /** Aborts the response because its source failed or the client stopped reading. */
   abort(): void {
     if (this.#isClosed) return;
-    // In this order, because closing the source sends the stream's next message.
+    // Abort the output first, because closing the source would send the stream's next message.
     this.#output.abort();
     this.close();
   }

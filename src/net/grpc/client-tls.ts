@@ -123,7 +123,8 @@ export function cachedSecureContext(tls: ClientTls): SecureContext {
   const options = {
     // As in Go, every certificate in the bundle is a trust anchor, even an intermediate CA.
     allowPartialTrustChain: true,
-    // Go has no finite-field Diffie-Hellman, for which this level would allow weak groups.
+    // Disable finite-field Diffie-Hellman (kDHE), because the lowered security level would allow
+    // weak groups for it. Go does not support it either.
     ciphers: `${nodeTls().DEFAULT_CIPHERS}:!kDHE:${GO_SECURITY_LEVEL}`,
     ...(ca === undefined ? {} : { ca: arrangeCas(ca, { nowMs: Date.now(), ownPem: cert }).pem }),
     ...(cert === undefined ? {} : { cert }),

@@ -72,7 +72,7 @@ export class ChunkSender implements ResponseFeeder {
     } catch (error) {
       if (sink.onError === undefined) throw error;
       sink.onError(error);
-      // A later chunk would follow a gap.
+      // Reset the stream, because sending further chunks would leave a gap in the response.
       stream.reset(ErrorCode.InternalError);
       return -1;
     }

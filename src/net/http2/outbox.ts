@@ -49,8 +49,8 @@ export class Outbox {
   }
 
   /**
-   * Announces a call of `flush` in this event-loop iteration. The fallback is then unnecessary, and
-   * would cost another iteration.
+   * Promises that the caller will call `flush` in this event-loop iteration. The outbox then does
+   * not schedule its own flush with `setImmediate`, which would cost another iteration.
    */
   cork(): void {
     this.#isCorked = true;

@@ -149,7 +149,8 @@ export class HttpClient implements DialOptions {
     const connection = new HttpConnection(pool.address, this);
     this.#connections.add(connection);
     pool.size++;
-    // The timer of a call keeps the process alive.
+    // The socket need not keep the process alive, because a request in flight has a timer that
+    // does.
     connection.socket.unref().setTimeout(IDLE_TIMEOUT_MS);
     connection.socket.on("timeout", () => {
       if (pool.idle.includes(connection)) connection.close();

@@ -8,8 +8,8 @@ const roundTripBounds = exponentialBounds(0.0001, 2, 16);
 const snapshotBounds = exponentialBounds(0.1, 2, 10);
 
 /**
- * etcd keeps all series of a removed member, and sets its etcd_network_known_peers to 0. Only that
- * one says anything, so it is kept for the most recently removed members, and the others are not.
+ * The number of removed members for which etcd_network_known_peers is still exported, as 0. etcd
+ * keeps all series of a removed member, but the others carry no information, so we drop them.
  */
 export const MAX_REMOVED_PEERS = 8;
 /** etcd's label for a snapshot whose sender has not been read yet. */
@@ -50,7 +50,7 @@ export class PeerMetrics {
     const isCurrent = (values: readonly string[]): boolean =>
       currentIds.includes(values.at(-1)!) || values[0] === UNKNOWN_SENDER;
     this.knownPeers.retain(([, id], { value }) => value !== 0 || this.#removedIds.includes(id!));
-    // A gauge that is not 0 has yet to be decremented.
+    // Keep a gauge that is not 0, because a connection or a transfer will still decrement it.
     for (const family of [this.activePeers, this.snapshotsSending, this.snapshotsReceiving]) {
       family.retain((values, { value }) => value !== 0 || isCurrent(values));
     }

@@ -38,8 +38,10 @@ interface TrustHints {
 }
 
 /**
- * Orders the CAs by these rules: those of `previous` keep their precedence, so that a reload locks
- * out no client; then a CA that has to be first for `ownPem` to be accepted; then the oldest.
+ * Drops expired intermediate CAs, and puts the remaining CAs in this order:
+ * 1. The CAs of `previous`, in their earlier order, so that a reload locks out no client.
+ * 2. Any CA that must precede another with the same subject for `ownPem` to be accepted.
+ * 3. All other CAs, oldest first.
  */
 export function arrangeCas(bundle: Buffer, { nowMs, ownPem, previous }: TrustHints): TrustStore {
   const expiryMs = (ca: X509Certificate): number =>
@@ -68,7 +70,7 @@ export function arrangeCas(bundle: Buffer, { nowMs, ownPem, previous }: TrustHin
   };
 }
 
-/** Returns the other CAs that have the subject of `ca`. A renewal with the same key is none. */
+/** Returns the CAs that have the same subject as `ca`, but a different key. */
 export function namesakesOf(
   ca: X509Certificate,
   cas: readonly X509Certificate[],

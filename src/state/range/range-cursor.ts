@@ -317,7 +317,7 @@ class RecordLoader {
       const main = this.#mainRevisions[at]!;
       const sub = this.#subRevisions[at]!;
       if (encoder?.tryPushFromMemory(this.kvs, this.#mvcc, this.#slots[at]!, main, sub)) {
-        // The scan has already paid for this key.
+        // Do not charge the budget, because no record was read and the scan has counted this key.
         this.#next++;
         continue;
       }

@@ -57,7 +57,8 @@ export function statusScreen(report: HealthReport, useColor: boolean): string {
 
 function memberTable(health: HealthReport): string {
   const { members } = health;
-  // A learner may be a standby, whose lag in time is what a recovery from it would lose.
+  // Show the lag in time if there is a learner. It may be a standby, and its lag is the period of
+  // writes that would be lost if the cluster were recovered from it.
   const hasLearner = members.some(({ role }) => role === "learner");
   const rows = members.map((member) => {
     const { role, status, report, etcdVersion, raftLag, reachable } = member;

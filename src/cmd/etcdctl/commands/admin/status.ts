@@ -59,7 +59,8 @@ async function requestReport(session: CtlSession, endpoint: string): Promise<Hea
   const withLogin = request({}).catch((error: unknown) => {
     // An `Exit` means that the login failed. Wrong credentials are reported.
     if (!(error instanceof Exit) || AUTH_CODES.includes(codeOf(error))) throw error;
-    // If the member then asks for a login, the credentials are not to blame.
+    // The login failed for a reason other than the credentials, so try without one. If the member
+    // requires a login, report the original error, which says why logging in failed.
     return request({ username: "" }).catch((second: unknown) => {
       throw AUTH_CODES.includes(codeOf(second)) ? error : second;
     });
