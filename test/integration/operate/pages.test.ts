@@ -150,5 +150,7 @@ test("the metrics in the monitoring guide, the alerts and the dashboard exist", 
   for (const [, name] of metrics.matchAll(/# TYPE (quorate_\w+)/g)) {
     assert.ok(reference.includes(`\`${name}\``), `the metrics reference lacks ${name}`);
   }
-  for (const [, alert] of rules.matchAll(/alert: (\w+)/g)) assert.ok(page.includes(alert!), alert);
+  const listed = read("docs", "reference", "problems.md");
+  for (const [, alert] of rules.matchAll(/alert: (\w+)/g))
+    assert.ok(listed.includes(alert!), alert);
 });
