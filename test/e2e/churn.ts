@@ -1,7 +1,7 @@
 // Checks that a member does not grow with what has come and gone. Three members with mutual TLS and
 // authentication serve rounds of short-lived keys, prefixes, leases, watchers, users, clients and
 // members. Each round leaves the cluster's content as it was. The first N rounds fill the bounded
-// tables (docs/internals/retention.md), so whatever the next N rounds add to the live heap, the
+// tables, so whatever the next N rounds add to the live heap, the
 // files or the metric series is a leak.
 //
 //   npm run test:e2e -- churn [N]

@@ -1,6 +1,5 @@
 // Counts the work for one write that arrives alone. Such a write costs mostly wakeups, and unlike
-// CPU time, their number does not depend on the host. docs/internals/replication.md explains why
-// each of them is needed.
+// CPU time, their number does not depend on the host.
 
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";

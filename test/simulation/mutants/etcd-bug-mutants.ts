@@ -1,5 +1,4 @@
-// Mutants for etcd's recent correctness bugs. docs/internals/testing.md lists the bugs, and what
-// guards against each of them here.
+// Mutants for etcd's recent correctness bugs. Each names its issue or pull request in etcd-io/etcd.
 
 import { Raft } from "../../../src/raft/raft.ts";
 import { ReconfigCheck } from "../../../src/server/cluster/reconfig-check.ts";
