@@ -277,7 +277,7 @@ export class WatchScheduler {
     const isBusy = applied !== this.#previousAppliedIndex;
     this.#previousAppliedIndex = applied;
     const store = this.#store;
-    // The time for which writes are held is meant for the watchers.
+    // Do not pause while bulk writes are held, because they are held to let the watchers catch up.
     const isHolding = store.isBehind && this.#isInHold(this.#clock.monotonicMs());
     const factor = store.isCatchUpOverdue ? OVERDUE_PAUSE_FACTOR : PAUSE_FACTOR;
     if (isBusy && !isHolding) yield* sleep(this.#clock, tookMs * factor);

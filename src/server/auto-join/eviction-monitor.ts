@@ -81,7 +81,8 @@ export class EvictionMonitor {
     const { clock, log, options, raft, isJustRestored, restart, stopPermanently } = this.#deps;
     for (;;) {
       yield* sleep(clock, INTERVAL_MS);
-      // A restore can reuse the IDs of a cluster that is still running and has evicted them.
+      // A member that was just restored does not query its standing merely because it has no
+      // leader. The old cluster may still be running with the same IDs, and report it as evicted.
       const mayBeRemoved = this.#isRemovalReported || (raft.lead === 0n && !isJustRestored());
       const standing = mayBeRemoved ? yield* this.#queryStanding() : "unknown";
       if (this.#isDirectoryReplaced()) {
@@ -96,7 +97,10 @@ export class EvictionMonitor {
     }
   }
 
-  /** An emptied directory does not count, because the open files may be the only copy left. */
+  /**
+   * Reports whether the data directory now holds another member's data, as after a late mount. An
+   * emptied directory does not count, because the open files may be the only copy left.
+   */
   #isDirectoryReplaced(): boolean {
     const { disk, memberId, options } = this.#deps;
     if (this.#identityFile === undefined) return false;
@@ -117,7 +121,8 @@ export class EvictionMonitor {
       ),
     );
     const statuses = results.map((result) => (result instanceof JoinRejection ? result.status : 0));
-    // A peer that got its database from an etcd member reports every eviction as a removal.
+    // A reported eviction takes precedence over a reported removal, because a peer that got its
+    // database from an etcd member reports every eviction as a removal.
     if (statuses.includes(JoinStatus.Evicted)) return "evicted";
     if (statuses.includes(JoinStatus.Removed)) return "removed";
     const isUnsupported = statuses.every((status) => status === JoinStatus.Unsupported);

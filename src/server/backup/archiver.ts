@@ -337,7 +337,8 @@ export class Archiver {
   #delayReason(): string {
     const reason = this.#localDelayReason();
     if (reason !== undefined) return reason;
-    // The destination is not to blame before it has had the time to store a new recovery point.
+    // After a delay within this member, give the destination time to store a new recovery point
+    // before reporting it as slow.
     const last = this.#lastLocalDelay;
     const nowMs = this.#deps.clock.monotonicMs();
     if (last !== undefined && nowMs - last.atMs < MAX_RECOVERY_POINT_AGE_MS) {

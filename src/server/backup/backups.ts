@@ -408,7 +408,8 @@ export class Backups {
     yield* this.#reportIfStuck(source.awaitCaughtUp(), CATCH_UP_TIMEOUT_MS, lagging);
     // Do not copy the database unless the destination is accessible.
     const names = yield* this.#listFiles();
-    // The periodic check would miss this loss, because it looks only for the newest backup.
+    // Report now if the previous backup has disappeared. The periodic check looks only for the
+    // newest backup, so it would miss the loss once this attempt has succeeded.
     if (this.latest && !names.includes(this.latest.name)) this.#onLatestLost(this.latest.name);
     this.#prepareDirectory();
     const waiting = "continuous backup, which needs a quorum and the destination, has not started";
@@ -590,8 +591,8 @@ export class Backups {
     // archived entries triggers one. Backups that are at least one interval apart are therefore
     // kept as well, so that a burst of new backups does not displace the older ones.
     const spacingMs = options.intervalMs;
-    // A backup that the peers could not confirm displaces an older one only after the next backup.
-    // The periodic HashKV comparison has until then to find a divergence.
+    // If the peers could not confirm the new backup, keep one extra old backup until the next one
+    // is taken. That gives the periodic HashKV comparison time to find a divergence.
     const keepCount = options.keepCount + Number(!isConfirmed && options.keepCount > 0);
     const expired = expiredBackups(files, keepCount, spacingMs).filter(
       ({ name }) => name !== newest.name,
@@ -602,8 +603,9 @@ export class Backups {
     );
     yield* removeFiles(this.#store, [...expired.map(({ name }) => name), ...interruptedUploads]);
     const own = files.filter((file) => !expired.includes(file));
-    // A listing that omits a retained backup would make its segments look unneeded. If a
-    // backup has expired, the listing had enough newer ones to span the whole retention period.
+    // Prune segments only if a backup has expired, which proves that the listing had enough newer
+    // backups to span the retention period. Otherwise, an incomplete listing could omit a retained
+    // backup and make its segments look unneeded.
     if (expired.length > 0) archiver?.prune(own);
     const owners = members.removed().map((id) => ownerName(clusterId, id));
     const wallMs = newest.unixMs;
@@ -662,7 +664,10 @@ export class Backups {
     return { ...(yield* this.#listing.read()), location: this.#pathOf("") };
   }
 
-  /** Also shows that the destination is responding, so that a synchronous call will not hang. */
+  /**
+   * Lists the destination's top level. Success also shows that the destination is responding, so
+   * that a synchronous call that follows is unlikely to hang.
+   */
   #listFiles(): Task<string[]> {
     return this.#awaitDestination(listNames(this.#store, ""));
   }

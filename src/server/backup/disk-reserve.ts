@@ -68,10 +68,12 @@ export class DiskReserve {
   check(directory: string, what: string, bytes: number): (leftBytes: number) => void {
     const { disk, dataDir } = this.#deps;
     const freeBytes = disk.freeBytes(directory);
-    // Device numbers would not tell which disks are shared, because ZFS datasets and Btrfs
-    // subvolumes share their space. So compare the free space. With more than the member's disk,
-    // the directory must be on another one. With less, it is on another one or has a quota. It is
-    // then written to only while the member's disk has its reserve.
+    // Find out whether `directory` shares its space with the database or the WAL. Device numbers
+    // would not show that, because ZFS datasets and Btrfs subvolumes share space. Instead, compare
+    // its free space with that of each of the member's disks:
+    // - If it has more, it is on another disk, and the reserve does not apply.
+    // - If it has about the same, the disk is shared, and must fit the backup and the reserve.
+    // - If it has less, it is on another disk or has a quota. Only the reserve must then be free.
     const candidates = [dataDir.snapDirectory, dataDir.walDirectory].flatMap((path) => {
       const memberFreeBytes = disk.freeBytes(path);
       if (freeBytes > memberFreeBytes + MEASUREMENT_TOLERANCE_BYTES) return [];

@@ -358,8 +358,9 @@ async function replay(
         let isMatch: boolean;
         try {
           isMatch = await replayer.apply(entry);
-          // A member compares itself with its peers only between segments, so it cannot notice a
-          // wrong value that is overwritten within one. The replay does not depend on that value.
+          // A mismatch is an error only at the goal or at the end of a segment. A member compares
+          // itself with its peers only between segments, so it may have recorded the checksum of a
+          // wrong value that was overwritten within the segment. That does not affect the replay.
           if (!isMatch && (isAtGoal() || entry.index === segment.toIndex)) {
             throw new Error(`checksum mismatch after replaying entry ${entry.index}`);
           }

@@ -123,7 +123,8 @@ export class Replayer {
   async apply(entry: ArchivedEntry): Promise<boolean> {
     const { state } = this;
     const { index, term, checksum } = entry;
-    // The backend asserts this, but here the entry is input.
+    // The backend asserts that terms never decrease. This entry comes from a file, so report an
+    // ordinary error instead of failing that assertion.
     if (term < this.#backend.term) throw new Error(`entry ${index} belongs to another history`);
     await this.#waitOrFail((resolve, reject) => {
       toPromise(applyOffline(state, this.#backend, entry)).then(resolve, reject);

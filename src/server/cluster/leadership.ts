@@ -179,7 +179,8 @@ export class Leadership {
   *#transferToAny(voters: readonly bigint[]): Task {
     const { network, raft, memberId, peerStatus, placement } = this.#deps;
     const copyOf = yield* peerStatus.checkCopies();
-    // A quarantined member would ignore the transfer. Any other one could win the election anyway.
+    // Exclude only quarantined members, which would ignore the transfer. Excluding any other voter
+    // would be pointless, because it could win the election after this member has stopped.
     const eligible = voters.filter((id) => copyOf(id) !== "quarantined");
     const hasOtherLeader = (): boolean => raft.lead !== memberId && raft.lead !== 0n;
     while (!hasOtherLeader()) {

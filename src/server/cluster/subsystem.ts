@@ -43,7 +43,8 @@ export function createCluster(core: MemberCore, deps: ClusterSubsystemDeps): Clu
   });
   const publisher = new Publisher({ ...core, auth, admission: writer, onPublished });
   const peerStatus = new PeerStatus({ ...core, localReport });
-  // An etcd member computes a hash in every compaction, and its feature gates are unknown to us.
+  // Compute compaction hashes if any peer runs etcd. That peer may compare them with its own, and
+  // we cannot see whether its feature gates enable that check.
   state.compaction.areHashesCompared = () =>
     options.compactHashCheckMs > 0 || peerStatus.hasEtcdPeer;
   const leadership = new Leadership({ ...core, peerStatus, placement });

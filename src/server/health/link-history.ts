@@ -7,10 +7,10 @@
 //   one disruption          a blip, or the start of a lasting delay
 //   many disruptions        packet loss, congestion, or a link that is flapping
 //   a high median           a slow link
-//   no response             a link that is down, or a peer that is
+//   no response             a link or a peer that is down
 //
-// A response is also late if either process was not running. Both measure that themselves, and a
-// sample that this explains says nothing about the network.
+// A response is also late if either process was not running. Each member measures its own pauses,
+// and a sample is discarded if those pauses explain most of its duration.
 
 import { assert } from "../../base/assert.ts";
 import { minOf } from "../../base/lists.ts";
@@ -33,8 +33,10 @@ const SAMPLE_COUNT = 9;
 /** Covers the rounding of two wall clocks to milliseconds. */
 const CLOCK_ROUNDING_MS = 2;
 /**
- * A peer that gets no responses sends a probe every 4 s: the timeout plus the interval. The rest is
- * a margin for late timers. It is below `SILENCE_LIMIT_MS`, so that a partition is never one-way.
+ * A peer's probes count as still arriving if the latest one is at most this old. A peer that gets
+ * no responses sends a probe every 4 s (the timeout plus the interval), and the rest is a margin
+ * for late timers. The value is below `SILENCE_LIMIT_MS`, so that a full partition is never
+ * reported as a one-way failure.
  */
 export const HEARD_WITHIN_MS = 4500;
 /** A link or peer is considered down after this time without a response. */

@@ -422,7 +422,8 @@ function divergenceProblems(cluster: Cluster): KnownProblem[] {
     ({ id, diverged }) => diverged || corrupt.some(({ memberID }) => memberID === id),
   );
   if (diverged.length === 0 && corrupt.length === 0) return [];
-  // Without a mismatch of its own, the reporter relies on the check that raised the alarm.
+  // If the reporter's own comparison has found no diverged member, use the members that the CORRUPT
+  // alarms name to decide whether only a minority has diverged.
   const isMinority = members.some((member) => member.diverged)
     ? isDivergenceDecided
     : diverged.length > 0 && diverged.length <= members.length / 2;

@@ -143,7 +143,8 @@ export class ConsistencyCheck {
       members: state.members,
       onOutvoted: (error: CorruptionError) => {
         if (!quarantine.isEnabled) return;
-        // In this order, a crash in between cannot leave the diverged data undisputed.
+        // Enter quarantine before dropping the disputes. In the opposite order, a crash in between
+        // would leave the diverged data in service, with no record that it is disputed.
         quarantine.enter(error);
         provenance.concede();
       },

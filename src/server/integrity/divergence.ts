@@ -129,7 +129,8 @@ export function evaluate(comparison: Comparison, voters: readonly bigint[]): Fin
   if (majority !== undefined) {
     return { kind: "minority", suspects: compared.filter((id) => digests.get(id) !== majority) };
   }
-  // Copies count here. Otherwise the alarm would stop a cluster in which most members agree.
+  // When deciding whether a majority is still possible, count unverified copies too. Otherwise, the
+  // CORRUPT alarm would stop a cluster in which most members agree.
   const absent = voters.filter((id) => !digests.has(id) && !quarantined.has(id)).length;
   const isUndecided = distinct.some(
     (digest) => countWith(digest, digests, voters) + absent >= quorumOf(voters.length),

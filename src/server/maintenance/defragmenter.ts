@@ -82,7 +82,8 @@ export class Defragmenter {
   *#catchUp(): Task {
     const { clock, raft, backend } = this.#deps;
     yield* race([this.#passReadBarrier(), sleep(clock, LEADER_TIMEOUT_MS)]);
-    // The barrier also times out if this member is far behind. Applying needs no leader.
+    // The read barrier may have timed out only because this member is far behind. Wait for the
+    // entries that are known to be committed in any case, because applying them needs no leader.
     const { commit } = raft;
     while (backend.appliedIndex < commit) yield* sleep(clock, APPLY_POLL_MS);
   }
@@ -106,7 +107,8 @@ export class Defragmenter {
       const usedBytes = backend.sizeInUseBytes + backend.uncommittedBytes;
       const repacks = requester === "client" && usedBytes >= REPACK_WATERMARK * quota.quotaBytes;
       yield* waitFor<null>((resume) => backend.defragment(resume, pace, repacks));
-      // A snapshot brings the garbage back if the leader had not finished the compaction.
+      // Start over if a snapshot has replaced the database meanwhile. If the leader had not
+      // finished its compaction, the new database contains the compacted revisions again.
       if (backend.replacementCount === replacementCount) return;
     }
   }

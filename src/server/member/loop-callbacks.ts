@@ -144,7 +144,8 @@ export class LoopCallbacks implements LoopHooks {
 
   recordSnapshot(snapshot: Snapshot, hardState: HardState, done: Done): void {
     const { installer, provenance, memberId } = this.#deps;
-    // This comes first, because a crash after `record` lets startup install the snapshot.
+    // First record that the database will be a copy of another member's. If the member crashes
+    // after `installer.record`, startup installs the snapshot without coming here again.
     try {
       provenance.recordCopy(memberId, snapshot.metadata!.index);
     } catch (error) {

@@ -92,7 +92,8 @@ export class OutgoingSnapshot {
     const { txid, sizeBytes, checkpointId } = database;
     this.#clock = clock;
     this.#secret = secret;
-    // The transport may continue after `close`. It fails the transfer when it reads nothing.
+    // The transport may keep reading after `close`. Reads then return 0 bytes, which makes the
+    // transport fail the transfer.
     this.#database = {
       generation: txid,
       sizeBytes,
