@@ -25,6 +25,12 @@ import { decodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
 /** Matches the name of a directory that was set aside. */
 export const EVICTED_NAME: RegExp = /^member\.evicted-\d+$/;
 
+/**
+ * A member that keeps losing its data needs an operator, before its copies fill the disk.
+ * @fixed because the member stays down once it is reached
+ */
+const MAX_COPIES = 5;
+
 export class EvictedData {
   readonly #disk: Disk;
   readonly #options: DataDirOptions;
@@ -51,7 +57,7 @@ export class EvictedData {
 
   /**
    * Durably decides that the next startup sets the data of `memberId` aside.
-   * @throws Error if the disk has no room for a second copy of the data
+   * @throws Error if the disk has no room for a second copy of the data, or has too many
    */
   mark(memberId: bigint): void {
     const { member, wal } = memberPaths(this.#options);
@@ -65,6 +71,13 @@ export class EvictedData {
       );
     }
     const numbers = this.list().map((path) => Number(path.split("-").at(-1)));
+    const { size } = new Set(numbers);
+    if (size >= MAX_COPIES) {
+      throw new Error(
+        `this member has already set its data aside ${size} times; check its disk and its mounts, ` +
+          `and then delete ${this.list().join(", ")}`,
+      );
+    }
     const directoryName = `member.evicted-${maxOf(numbers, 0) + 1}`;
     this.#records.write(Records.evicted, { memberId, directoryName });
   }
