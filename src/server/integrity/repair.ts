@@ -14,7 +14,8 @@
 // installed only once the WAL durably contains the entry at the copy's applied index, and no
 // snapshot records are written in the meantime.
 //
-// If no peer can help, the member tries to rebuild the database from its own WAL instead.
+// If no peer can help, the member also tries to rebuild the database from its own WAL. It keeps
+// asking its peers meanwhile, because a rebuild may be waiting for a backup.
 
 import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
@@ -79,7 +80,11 @@ export class Repair {
   readonly #deps: RepairDeps;
   /** A verified snapshot that has not been installed or discarded yet. */
   #received: SnapshotMetadata | undefined;
-  #nextRebuildMs = 0;
+  #failedFetchCount = 0;
+  #fetchError = "";
+  readonly #fetchFailure = new Condition();
+  /** The number of attempts that need the WAL's snapshot records to be suspended. */
+  #suspensionCount = 0;
   /** Why the last rebuild failed; empty if none has. */
   #rebuildError = "";
   readonly #arrival = new Condition();
@@ -102,48 +107,65 @@ export class Repair {
   }
 
   *#run(): Task {
-    const { clock, log, snapshots } = this.#deps;
-    for (let attempts = 0; ; attempts++) {
+    const snapshot = yield* race([this.#fetchWithRetries(), this.#rebuildWithRetries()]);
+    if (snapshot === undefined) this.#deps.restart();
+    else this.#install(snapshot);
+  }
+
+  *#fetchWithRetries(): Task<SnapshotMetadata> {
+    for (;;) {
+      const attempts = this.#failedFetchCount;
       const delayMs = Math.min(MAX_RETRY_MS, MIN_RETRY_MS * 2 ** Math.max(0, attempts - 1));
       // A transfer that seemed to have failed may still be resumed and complete.
-      yield* this.#unlessReceived(sleep(clock, delayMs));
-      snapshots().isSuspended = true;
-      const result = yield* attempt(this.#fetchSnapshot(attempts));
-      if (!(result instanceof Error)) {
-        this.#install(result);
-        return;
-      }
-      if (yield* this.#rebuildIfDue(attempts + 1)) {
-        this.#deps.restart();
-        return;
-      }
-      const error = this.#describeFailure(result);
-      if (error !== this.lastError) log.warn("failed to repair this member", { error });
-      this.lastError = error;
-      // Resume log truncation, or the log of a member that cannot be repaired would fill the disk.
-      snapshots().isSuspended = false;
+      yield* this.#unlessReceived(sleep(this.#deps.clock, delayMs));
+      const result = yield* this.#attemptSuspended(this.#fetchSnapshot(attempts));
+      if (!(result instanceof Error)) return result;
+      this.#fetchError = result.message;
+      this.#failedFetchCount++;
+      this.#reportFailure();
+      this.#fetchFailure.notify();
     }
   }
 
-  /** Returns true if the database has been replaced. Snapshot records must be suspended. */
-  *#rebuildIfDue(failedAttempts: number): Task<boolean> {
+  /** Returns once the database has been replaced. */
+  *#rebuildWithRetries(): Task<undefined> {
     const { clock, members, dataDir, fallback, provenance, memberId } = this.#deps;
-    const isEarly = members.all().length > 1 && failedAttempts < ATTEMPTS_BEFORE_REBUILD;
-    if (isEarly || clock.monotonicMs() < this.#nextRebuildMs) return false;
-    const error = yield* attempt(
-      fallback.rebuild((index) => provenance.recordCopy(memberId, index)),
+    yield* this.#fetchFailure.until(
+      () => this.#failedFetchCount >= (members.all().length > 1 ? ATTEMPTS_BEFORE_REBUILD : 1),
     );
-    if (error instanceof Error) this.#rebuildError = error.message;
-    this.#nextRebuildMs = clock.monotonicMs() + REBUILD_RETRY_MS;
-    return !dataDir.isQuarantined;
+    for (;;) {
+      const error = yield* this.#attemptSuspended(
+        fallback.rebuild((index) => provenance.recordCopy(memberId, index)),
+      );
+      if (!dataDir.isQuarantined) return undefined;
+      if (error instanceof Error) this.#rebuildError = error.message;
+      this.#reportFailure();
+      yield* sleep(clock, REBUILD_RETRY_MS);
+    }
   }
 
-  #describeFailure({ message }: Error): string {
-    if (this.#rebuildError === "") return message;
-    return (
-      `${message}, and the database cannot be rebuilt (${this.#rebuildError}). If that cannot be ` +
-      `fixed, stop this member and ${this.#deps.fallback.nextStep()}`
-    );
+  /** Suspends the snapshot records. After a success, that lasts until the restart. */
+  *#attemptSuspended<Result>(task: Task<Result>): Task<Result | Error> {
+    const { snapshots, dataDir } = this.#deps;
+    this.#suspensionCount++;
+    snapshots().isSuspended = true;
+    const result = yield* attempt(task);
+    // Resume log truncation, or the log of a member that cannot be repaired would fill the disk.
+    if (result instanceof Error && dataDir.isQuarantined)
+      snapshots().isSuspended = --this.#suspensionCount > 0;
+    return result;
+  }
+
+  #reportFailure(): void {
+    const { log, fallback } = this.#deps;
+    let error = this.#fetchError;
+    if (this.#rebuildError !== "") {
+      error +=
+        `, and the database cannot be rebuilt (${this.#rebuildError}). If that cannot be ` +
+        `fixed, stop this member and ${fallback.nextStep()}`;
+    }
+    if (error !== this.lastError) log.warn("failed to repair this member", { error });
+    this.lastError = error;
   }
 
   /** Runs `task`, but only until a snapshot has arrived. */
