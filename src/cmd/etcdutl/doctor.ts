@@ -6,6 +6,7 @@
 // overlay of the directory, to catch any problem that has no dedicated check.
 
 import { assert } from "../../base/assert.ts";
+import { listOf } from "../../base/english.ts";
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { FileError } from "../../base/file-error.ts";
 import { humanSize } from "../../base/human-size.ts";
@@ -19,12 +20,12 @@ import type { Clock, Disk } from "../../io/io.ts";
 import { MemoryDisk } from "../../io/memory-disk.ts";
 import { NodeRandom, randomHashKey } from "../../io/node-random.ts";
 import { boot } from "../../server/bootstrap/boot.ts";
+import { diagnose } from "../../server/bootstrap/diagnosis.ts";
 import { DRY_RUN_OPTIONS } from "../../server/bootstrap/dry-run.ts";
 import { V2DataError } from "../../server/bootstrap/v2-data.ts";
-import { type Inspection, inspect, lastAppliedIndex } from "../../server/damage/inspection.ts";
-import { lastResort, nextStep, planFor } from "../../server/damage/plan.ts";
+import { type Inspection, lastAppliedIndex } from "../../server/damage/inspection.ts";
+import { lastResort, nextStep, rebuildConditions } from "../../server/damage/plan.ts";
 import { findBases } from "../../server/damage/rebuild.ts";
-import { lastRevisionInPages } from "../../server/salvage/page-scan.ts";
 import { membersFromWal } from "../../server/snapshots/logged-members.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
 import { idText, Members } from "../../state/members.ts";
@@ -216,9 +217,7 @@ async function runChecks(
     return { path, report, database: undefined };
   }
   await session.awaitUnlocked(paths.database);
-  const inspection = Job.runSync(inspect(disk, options));
-  const seenRevision = Job.runSync(lastRevisionInPages(disk, inspection));
-  const plan = Job.runSync(planFor(disk, inspection, seenRevision));
+  const { inspection, plan, v2Keys } = Job.runSync(diagnose(session.deps, options));
   const step =
     plan.action === "start" ? { action: lastResort({ ...inspection, ids: undefined }) } : plan;
   const report = new Report(nextStep(step, inspection));
@@ -230,6 +229,18 @@ async function runChecks(
       "the database file is missing",
       "start the member, which replays its whole WAL",
     );
+  if (plan.action === "rebuild") {
+    report.note(
+      plan.path,
+      "doctor does not try the rebuild, which succeeds only if " +
+        listOf(rebuildConditions(disk, inspection, plan.bases)),
+      `if it fails, ${nextStep({ action: lastResort(inspection) }, inspection)}`,
+    );
+  }
+  if (v2Keys.length > 0) {
+    const { problem, advice } = new V2DataError(v2Keys);
+    report.error(path, problem, advice);
+  }
   reportOtherDamage(disk, inspection, report);
   const { commits, corruption, path: databasePath } = inspection.database;
   const isReadable = commits.length > 0 && corruption === undefined;
@@ -243,7 +254,8 @@ async function runChecks(
     }
   }
   checkLocalRecords(disk, options, report);
-  if (!report.hasErrors) dryRunStartup(session, options, report);
+  const isReplayed = plan.action === "start" && !disk.exists(paths.database);
+  if (!report.hasErrors || isReplayed) dryRunStartup(session, options, report);
   return { path, report, database, log: logPositionOf(disk, inspection) };
 }
 

@@ -26,7 +26,6 @@ import { guardIncarnation } from "../cluster/incarnation.ts";
 import { type ClusterSubsystem, createCluster } from "../cluster/subsystem.ts";
 import type { MemberCore } from "../core.ts";
 import { handleLostEntries } from "../damage/lost-entries.ts";
-import { quarantineFallback } from "../damage/quarantine-fallback.ts";
 import { createDiskHealth } from "../disk/subsystem.ts";
 import type { ProcessStats } from "../health/resources.ts";
 import { createHealth, type HealthSubsystem } from "../health/subsystem.ts";
@@ -54,6 +53,7 @@ import { EventLog } from "../usage/event-log.ts";
 import { UsageMonitor } from "../usage/usage-monitor.ts";
 import { WatchScheduler } from "../watch-scheduler.ts";
 import { type Booted, boot } from "./boot.ts";
+import { quarantineFallback } from "./quarantine-fallback.ts";
 import { recordJoinAfterRestore } from "./restored.ts";
 
 export interface MemberDeps extends MemberCallbacks, BackupHost {

@@ -54,13 +54,14 @@ import { NO_CONF_STATE } from "../backup/replayer.ts";
 import { clusterIdOf, memberIdOf } from "../cluster/identity.ts";
 import { recordForcedIncarnation } from "../cluster/incarnation.ts";
 import { confChangeOf } from "../conf-change.ts";
-import { type Inspection, inspect, unlessDamaged } from "../damage/inspection.ts";
-import { type Plan, planFor } from "../damage/plan.ts";
+import { type Inspection, unlessDamaged } from "../damage/inspection.ts";
+import type { Plan } from "../damage/plan.ts";
 import { withBackend } from "../damage/rebuild.ts";
 import { commit } from "../salvage/copy-pages.ts";
 import type { SalvageReport } from "../salvage/report.ts";
 import { currentRevision, type SalvageDeps, salvage } from "../salvage/salvage.ts";
 import { membersFromWal } from "../snapshots/logged-members.ts";
+import { diagnose } from "./diagnosis.ts";
 import { copyMemberData, memberDataBytes, oldDataPath } from "./old-data.ts";
 import { findV2Keys, V2DataError } from "./v2-data.ts";
 
@@ -144,8 +145,10 @@ export class Recovery {
     const { disk, clock, onProgress } = this.#deps;
     this.#lock();
     onProgress?.(0, 0, "verifying the files");
-    const inspection = yield* runInSlices(clock, inspect(disk, this.#options));
-    const diagnosis = yield* runInSlices(clock, planFor(disk, inspection));
+    const { inspection, plan: diagnosis } = yield* runInSlices(
+      clock,
+      diagnose(this.#deps, this.#options),
+    );
     const { wal, database, members } = inspection;
     const { entries, lastIndex } = this.#readMembershipEntries(inspection);
     const snapshot = wal.snapshots.at(-1);

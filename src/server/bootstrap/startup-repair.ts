@@ -8,13 +8,14 @@ import { checkUnlocked, DatabaseLockedError } from "../../storage/store.ts";
 import { lockWal } from "../../storage/wal/wal.ts";
 import { markOnceReplaceable } from "../auto-join/damaged-member.ts";
 import { IdentityFile } from "../auto-join/identity-file.ts";
-import { type Inspection, inspect } from "../damage/inspection.ts";
-import { isProven, lastResort, nextStep, planFor } from "../damage/plan.ts";
+import type { Inspection } from "../damage/inspection.ts";
+import { isProven, lastResort, nextStep } from "../damage/plan.ts";
 import { type Base, describeBase, findBases } from "../damage/rebuild.ts";
 import { rebuildInPlace, type SelfRepairDeps, trimWal } from "../damage/self-repair.ts";
 import { quarantineDataDir } from "../integrity/quarantine.ts";
-import { lastRevisionInPages } from "../salvage/page-scan.ts";
 import type { MemberDeps } from "./create-member.ts";
+import { diagnose } from "./diagnosis.ts";
+import { checkV2Keys } from "./v2-data.ts";
 
 const UNLOCK_POLL_MS = 5;
 const UNLOCK_TIMEOUT_MS = 60_000;
@@ -61,9 +62,7 @@ function* repair(deps: StartupRepairDeps, failure: UnusableDataError): Task<stri
   const { io, log, options } = deps;
   const { disk, clock } = io;
   log.warn("failed to load the data directory; inspecting it", { error: failure.problem });
-  const inspection = yield* runInSlices(clock, inspect(disk, options));
-  const seenRevision = yield* runInSlices(clock, lastRevisionInPages(disk, inspection));
-  const plan = yield* runInSlices(clock, planFor(disk, inspection, seenRevision));
+  const { inspection, pages, plan, v2Keys } = yield* runInSlices(clock, diagnose(io, options));
   if (plan.action === "start") {
     // Each file is intact, but they may not belong together. It is unknown which one is right.
     // A database from another cluster does not list this member, which does not make it a learner.
@@ -77,6 +76,7 @@ function* repair(deps: StartupRepairDeps, failure: UnusableDataError): Task<stri
   if (plan.action === "replace" || plan.action === "recover") {
     return yield* rejoinOrGiveUp(deps, inspection, problem);
   }
+  checkV2Keys(v2Keys, deps);
   const dataDir = DataDir.open(disk, log, options);
   const repairDeps = { ...deps, ...io, dataDir };
   if (plan.action === "trim-wal") {
@@ -94,7 +94,9 @@ function* repair(deps: StartupRepairDeps, failure: UnusableDataError): Task<stri
   // A quarantined member gets here if it cannot tell who its peers are.
   const bases =
     plan.action === "rebuild" ? plan.bases : yield* runInSlices(clock, findBases(disk, inspection));
-  const base = yield* attempt(rebuild(repairDeps, inspection, { bases, problem, seenRevision }));
+  const base = yield* attempt(
+    rebuild(repairDeps, inspection, { bases, problem, seenRevision: pages.revision }),
+  );
   if (!(base instanceof Error))
     return `the database was rebuilt from ${describeBase(base)} and the WAL`;
   return yield* rejoinOrGiveUp(

@@ -4,10 +4,12 @@
 // etcd 3.6, it fails at startup if it finds any. The keys are not in the database, only in the
 // newest `.snap` file and in the log entries after it.
 
+import type { Logger } from "../../base/log.ts";
 import { listV2Keys } from "../../storage/snapshot/v2-store.ts";
 import type { WalEntry } from "../../storage/wal/record.ts";
 import { EntryType } from "../../wire/generated/messages/raft.ts";
 import { decodeLegacyRequest } from "../../wire/legacy-request.ts";
+import type { MemberOptions } from "../options.ts";
 
 /** The directory of the v2 store that the API exposed as /v2/keys. */
 const KEYS_DIRECTORY = "/1";
@@ -31,6 +33,19 @@ export class V2DataError extends Error {
       `${keys.length} v2 ${keys.length === 1 ? "key" : "keys"} would be lost (${examples.join(", ")})`;
     this.message = `${this.problem}; ${this.advice}`;
   }
+}
+
+/** @throws V2DataError if there are keys, unless the operator has chosen to discard them */
+export function checkV2Keys(
+  keys: readonly string[],
+  {
+    log,
+    options,
+  }: { readonly log: Logger; readonly options: Pick<MemberOptions, "discardsV2Data"> },
+): void {
+  if (keys.length === 0) return;
+  if (!options.discardsV2Data) throw new V2DataError(keys);
+  log.warn("discarding the keys of the v2 store", { keys: keys.length });
 }
 
 /**

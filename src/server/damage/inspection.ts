@@ -10,7 +10,7 @@ import { Members } from "../../state/members.ts";
 import { FileRecords } from "../../state/mvcc/file-records.ts";
 import { View } from "../../storage/bolt/db.ts";
 import { type Meta, readValidMetas } from "../../storage/bolt/meta.ts";
-import { hasChecksums, storedChecksums } from "../../storage/checksum.ts";
+import { hasChecksums, metadataChecksum, storedChecksums } from "../../storage/checksum.ts";
 import { type DataDirOptions, localRecordsOf, memberPaths } from "../../storage/data-dir.ts";
 import type { LocalRecord } from "../../storage/local-record-table.ts";
 import { Bucket, MetaKey, readUint64, wasLastAppliedByQuorate } from "../../storage/schema.ts";
@@ -40,8 +40,6 @@ export interface Commit {
   readonly term: number;
   /** False if etcd wrote this state, in which case only its structure can be verified. */
   readonly hasChecksums: boolean;
-  /** The stored checksum of all keys and values, if it is readable. */
-  readonly recordsChecksum: number | undefined;
   readonly hasKeys: boolean;
   /** Reliable only if the commit passes `verifyCommit`. */
   readonly membership: V2Membership | undefined;
@@ -122,7 +120,6 @@ function readCommit(file: File, meta: Meta): Omit<Commit, "path" | "meta"> {
     term: numberAt(MetaKey.term) ?? 0,
     hasChecksums:
       hasChecksums(view) && unlessDamaged(() => wasLastAppliedByQuorate(records)) !== false,
-    recordsChecksum: unlessDamaged(() => storedChecksums(view)?.records),
     hasKeys: unlessDamaged(() => view.bucket(Bucket.key)?.rootPage().count ?? 0) !== 0,
     membership: unlessDamaged(() => {
       const members = new Members(records, { maxLearners: Infinity, serverVersion: ETCD_VERSION });
@@ -137,19 +134,50 @@ function readCommit(file: File, meta: Meta): Omit<Commit, "path" | "meta"> {
 }
 
 /** Reads all pages of a commit, and returns the first problem. @throws an I/O error */
-export function* verifyCommit(disk: Disk, { path, meta }: Commit): Steps<string | undefined> {
+export function* verifyCommit(disk: Disk, commit: Commit): Steps<string | undefined> {
+  return (yield* readAllPages(disk, commit)).problem;
+}
+
+/** `checksum` is computed from the keys and values that could be read. @throws an I/O error */
+export function* readAllPages(
+  disk: Disk,
+  { path, meta }: Commit,
+): Steps<{ problem: string | undefined; checksum?: number }> {
   const file = disk.open(path, { mode: "read" });
   try {
     if (meta.pageCount * meta.pageSize > file.sizeBytes()) {
-      return `the file is truncated to ${file.sizeBytes()} bytes, but has ${meta.pageCount} pages`;
+      const size = `${file.sizeBytes()} bytes, but has ${meta.pageCount} pages`;
+      return { problem: `the file is truncated to ${size}` };
     }
     const steps = verifySteps(file, View.open(file, meta), { maxProblems: 1 });
     for (;;) {
       const step = unlessDamaged(() => steps.next());
-      if (step === undefined) return "a page is malformed";
-      if (step.done === true) return step.value.problems[0];
+      if (step === undefined) return { problem: "a page is malformed" };
+      if (step.done === true)
+        return { problem: step.value.problems[0], checksum: step.value.sums.records };
       yield STEP_US;
     }
+  } finally {
+    file.close();
+  }
+}
+
+/**
+ * Returns the stored checksum of all keys and values, if a replay up to the commit's applied index
+ * must reproduce it. That takes intact metadata, and no compaction in progress.
+ */
+export function reproducibleChecksum(disk: Disk, { path, meta }: Commit): number | undefined {
+  const file = disk.open(path, { mode: "read" });
+  try {
+    return unlessDamaged(() => {
+      const view = View.open(file, meta);
+      const stored = storedChecksums(view);
+      if (stored === undefined || stored.metadata !== metadataChecksum(view)) return undefined;
+      const [scheduled, finished] = [MetaKey.scheduledCompactRev, MetaKey.finishedCompactRev].map(
+        (key) => readUint64(view.bucket(Bucket.meta)?.get(key) ?? new Uint8Array(8)),
+      );
+      return scheduled! <= finished! ? stored.records : undefined;
+    });
   } finally {
     file.close();
   }

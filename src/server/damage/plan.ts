@@ -12,13 +12,13 @@ import type { Steps } from "../../base/job.ts";
 import { shellWord } from "../../base/printable.ts";
 import type { Disk } from "../../io/io.ts";
 import { idText } from "../../state/members.ts";
-import { type DataDirOptions, memberPaths } from "../../storage/data-dir.ts";
+import { type DataDirOptions, localRecordsOf, memberPaths } from "../../storage/data-dir.ts";
 import { Records } from "../../storage/local-record-table.ts";
 import { parseSnapName, snapshotDbFileName } from "../../storage/snapshot/snapshots.ts";
 import { reachFrom, termAt } from "../../storage/wal/scan.ts";
 import { hasWal } from "../../storage/wal/segment.ts";
 import { type Inspection, lastAppliedIndex, readOwnRecord } from "./inspection.ts";
-import { type Base, describeBase, findBases } from "./rebuild.ts";
+import { type Base, describeBase, findBases, findRebuildObstacle } from "./rebuild.ts";
 
 export interface Damage {
   readonly path: string;
@@ -31,18 +31,25 @@ export type Plan =
   | (Damage & { readonly action: "rebuild"; readonly bases: readonly Base[] })
   | (Damage & { readonly action: "trim-wal" | "quarantine" | "mount" | "replace" | "recover" });
 
+/** The newest applied index and revision that the pages of a corrupted database show, or 0. */
+export interface PageEvidence {
+  readonly index: number;
+  readonly revision: number;
+}
+
 const NO_SNAPSHOT_FILE =
   "failed to find database snapshot file (snap: snapshot file doesn't exist)";
 const RUNBOOK = 'see "etcdctl runbook member-does-not-start"';
 
-/**
- * Changes nothing. `seenRevision` is the newest revision in the pages of a corrupted database.
- * @throws an I/O error
- */
-export function* planFor(disk: Disk, inspection: Inspection, seenRevision = 0): Steps<Plan> {
+/** Changes nothing. @throws an I/O error */
+export function* planFor(
+  disk: Disk,
+  inspection: Inspection,
+  { pages, unixMs }: { readonly pages: PageEvidence; readonly unixMs: number },
+): Steps<Plan> {
   const { wal, database, members } = inspection;
   const giveUp = lastResort(inspection);
-  const loss = findLoss(disk, inspection) ?? findLostRevision(inspection, seenRevision);
+  const loss = findLoss(disk, inspection) ?? findLossInPages(disk, inspection, pages);
   const hole = findHole(inspection);
   const unusable = findUnusableDatabase(disk, inspection);
   const damage = loss ?? unusable ?? hole;
@@ -63,12 +70,15 @@ export function* planFor(disk: Disk, inspection: Inspection, seenRevision = 0): 
   const canAskPeers = !hole && members.length > 1 && (wal.hardState?.term ?? 0) > 1;
   if (canAskPeers && database.corruption) return { ...damage, action: "quarantine" };
   const bases = (yield* findBases(disk, inspection)).filter((base) => isProven(inspection, base));
+  const obstacle = findRebuildObstacle(disk, inspection, unixMs);
   // A quarantine would disqualify an outdated database as a base, so use it now if it is the best.
-  if (canAskPeers && bases[0]?.kind !== "database") return { ...damage, action: "quarantine" };
+  if (canAskPeers && (obstacle || bases[0]?.kind !== "database"))
+    return { ...damage, action: "quarantine" };
   // A crash alone does not corrupt a database, so this write may have been acknowledged.
   const isTailInDoubt =
     wal.tornOffset !== undefined && database.corruption && newest?.appliedIndex === undefined;
   if (bases.length === 0 || isTailInDoubt) return { ...damage, action: giveUp };
+  if (obstacle) return { ...damage, problem: `${damage.problem}; ${obstacle}`, action: giveUp };
   return { ...damage, action: "rebuild", bases };
 }
 
@@ -129,13 +139,25 @@ export function findLoss(disk: Disk, inspection: Inspection): Damage | undefined
   return { path, problem: lostEntriesProblem(acknowledged, wal.lastIndex) };
 }
 
-/** In a log that began with an empty store, no revision is higher than its entry's index. */
-function findLostRevision({ wal, database }: Inspection, revision: number): Damage | undefined {
-  const isComplete = !wal.mayBeRestored && reachFrom(wal, 0) === wal.lastIndex;
-  if (!isComplete || revision <= wal.lastIndex) return undefined;
-  const { path } = database;
-  const ends = `the log ends with entry ${wal.lastIndex}`;
-  return { path, problem: `the corrupted database ${path} has revision ${revision}, but ${ends}` };
+function findLossInPages(
+  disk: Disk,
+  inspection: Inspection,
+  { index, revision }: PageEvidence,
+): Damage | undefined {
+  const { lastIndex } = inspection.wal;
+  if (index <= lastIndex && revision <= maxRevision(disk, inspection)) return undefined;
+  const { path } = inspection.database;
+  const has = index > lastIndex ? `has applied entry ${index}` : `has revision ${revision}`;
+  const ends = `the log ends with entry ${lastIndex}`;
+  return { path, problem: `the corrupted database ${path} ${has}, but ${ends}` };
+}
+
+/** Returns an upper bound for the revision at the WAL's end. An entry creates at most one. */
+function maxRevision(disk: Disk, inspection: Inspection): number {
+  const { wal } = inspection;
+  if (!wal.mayBeRestored) return reachFrom(wal, 0) === wal.lastIndex ? wal.lastIndex : Infinity;
+  const restored = readOwnRecord(disk, inspection, Records.restored);
+  return restored ? restored.revision + wal.lastIndex - restored.index : Infinity;
 }
 
 /** Ignores the files that a leader or a recovery may have supplied, which precede their record. */
@@ -195,6 +217,22 @@ function mayBeUnmounted(disk: Disk, options: DataDirOptions): boolean {
   return !hasWal(disk, wal) || !disk.exists(snap) || disk.list(snap).length === 0;
 }
 
+/** Returns what a planned rebuild depends on, but the files alone do not show, as clauses. */
+export function rebuildConditions(
+  disk: Disk,
+  { options, database }: Inspection,
+  bases: readonly Base[],
+): string[] {
+  const conditions = ["the disk has space for it"];
+  if (bases[0]?.kind === "backup")
+    conditions.push("--backup-dir has an unencrypted backup that the WAL continues");
+  if (localRecordsOf(disk, options).read(Records.timeline) !== undefined)
+    conditions.push("the continuous backup has no entry that the WAL has lost");
+  if (database.corruption !== undefined || lastAppliedIndex(database.commits) > 0)
+    conditions.push("the result agrees with the old database's checksum and pages");
+  return conditions;
+}
+
 /** Returns the operator's one next step for a stopped member, as a clause without a period. */
 export function nextStep(
   plan: Exclude<Plan, { action: "start" }> | { readonly action: "replace" | "recover" },
@@ -211,9 +249,9 @@ export function nextStep(
     case "trim-wal":
       return `${start} drops the damaged part of the WAL, which its database has already applied`;
     case "quarantine":
-      return `${start} fetches the database from a peer`;
+      return `${start} fetches the database from a peer, or tries to rebuild it if none can help`;
     case "rebuild":
-      return `${start} rebuilds the database from ${describeBase(plan.bases[0]!)} and the WAL`;
+      return `${start} tries to rebuild the database from ${describeBase(plan.bases[0]!)} and the WAL`;
     case "mount":
       return `mount the volume that holds ${plan.path}; ${RUNBOOK}`;
     case "replace": {

@@ -9,6 +9,7 @@ import { basename, dirname } from "node:path/posix";
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import type { Steps } from "../../base/job.ts";
 import { silentLogger } from "../../base/log.ts";
+import { offAbort, onAbort } from "../../base/on-abort.ts";
 import { type Clock, type Disk, type Random, removeQuietly } from "../../io/io.ts";
 import { randomHashKey } from "../../io/node-random.ts";
 import {
@@ -16,6 +17,7 @@ import {
   nextIteration,
   race,
   runInSlices,
+  sleep,
   type Task,
   waitFor,
   withCleanup,
@@ -26,7 +28,7 @@ import { Backend } from "../../storage/backend.ts";
 import { View } from "../../storage/bolt/db.ts";
 import { encodeMetaPage } from "../../storage/bolt/meta.ts";
 import { fallbackMeta } from "../../storage/checksum.ts";
-import { memberPaths } from "../../storage/data-dir.ts";
+import { localRecordsOf, memberPaths } from "../../storage/data-dir.ts";
 import { checkDiskSpace, WAL_RESERVE_BYTES } from "../../storage/disk-space.ts";
 import { Records } from "../../storage/local-record-table.ts";
 import { reachFrom, readEntries, termAt } from "../../storage/wal/scan.ts";
@@ -36,14 +38,27 @@ import { applyOffline, MANUAL_COMMITS, NO_CONF_STATE, Replayer } from "../backup
 import {
   type Commit,
   type Inspection,
+  readAllPages,
   readCommits,
   readOwnRecord,
+  reproducibleChecksum,
   verifyCommit,
 } from "./inspection.ts";
 
 const COPY_BYTES = 1024 * 1024;
 /** A quarantined member votes while it rebuilds, so the replay yields this often. */
 const SLICE_MS = 4;
+/**
+ * A fetch of a backup is abandoned after this long without progress.
+ * @fixed because the load of a large backup's key index reports none
+ */
+const BACKUP_STALL_MS = 300_000;
+/**
+ * A disk that corrupts more rebuilt databases than this needs an operator.
+ * @atLeast 2 because an interrupted rebuild may count too
+ */
+const REBUILDS_PER_HOUR = 3;
+const HOUR_MS = 3_600_000;
 
 export type Base =
   | { readonly kind: "empty"; readonly index: 0 }
@@ -74,11 +89,8 @@ interface Rebuilt {
   /** The applied index of the result. */
   readonly index: number;
   readonly revision: number;
-  /**
-   * True if the replay passed through the checksum that the damaged database had stored. False
-   * proves nothing, because that checksum may be unreadable or from the middle of a compaction.
-   */
-  readonly matchesChecksum: boolean;
+  /** The outcome of the comparison with `expectedChecksum`. */
+  readonly checksum: "match" | "mismatch" | "unknown";
 }
 
 export function describeBase({ kind }: Base): string {
@@ -96,7 +108,7 @@ export function describeBase({ kind }: Base): string {
  * from reaching its end (`reachFrom`). A backup is only a candidate, because it is not read here.
  */
 export function* findBases(disk: Disk, inspection: Inspection): Steps<Base[]> {
-  const { wal, database, received, members, options } = inspection;
+  const { wal, database, received } = inspection;
   const [newest, previous] = database.commits;
   const bases: Base[] = [];
   function* consider(kind: "database" | "previous-commit" | "received", commit?: Commit): Steps {
@@ -107,13 +119,49 @@ export function* findBases(disk: Disk, inspection: Inspection): Steps<Base[]> {
   yield* consider("received", received);
   if (database.corruption !== undefined) yield* consider("previous-commit", previous);
   if (!wal.mayBeRestored && reachFrom(wal, 0) > 0) bases.push({ kind: "empty", index: 0 });
-  // An intact file is in quarantine because the peers or an operator have rejected its contents.
-  const isRejected = database.path === memberPaths(options).corrupted && members.length > 1;
-  if (database.corruption === undefined && !isRejected) yield* consider("database", newest);
+  if (database.corruption === undefined && !isRejected(inspection))
+    yield* consider("database", newest);
   const path = readOwnRecord(disk, inspection, Records.lastBackup);
   const timeline = readOwnRecord(disk, inspection, Records.timeline);
   if (path !== undefined || timeline !== undefined) bases.push({ kind: "backup", path, timeline });
   return bases;
+}
+
+/** An intact file is in quarantine because the peers or an operator have rejected its contents. */
+function isRejected({ database, options, members }: Inspection): boolean {
+  const isSetAside = database.path === memberPaths(options).corrupted;
+  return isSetAside && database.corruption === undefined && members.length > 1;
+}
+
+/** Returns the old database's checksum, and the committed entry after which a replay must have it. */
+export function expectedChecksum(
+  disk: Disk,
+  inspection: Inspection,
+): { index: number; checksum: number; commit: Commit } | undefined {
+  if (isRejected(inspection)) return undefined;
+  for (const commit of inspection.database.commits) {
+    if (!commit.hasChecksums || !belongsToLog(inspection, commit)) continue;
+    const checksum = reproducibleChecksum(disk, commit);
+    if (checksum !== undefined) return { index: commit.appliedIndex!, checksum, commit };
+  }
+  return undefined;
+}
+
+/** Returns the times of the automatic rebuilds that count toward the rate limit. */
+export function recentRebuilds(disk: Disk, { options }: Inspection, unixMs: number): number[] {
+  const times = localRecordsOf(disk, options).read(Records.rebuilds) ?? [];
+  return times.filter((timeMs) => Math.abs(unixMs - timeMs) < HOUR_MS);
+}
+
+/** Returns why a member must not begin a rebuild now, as a clause. */
+export function findRebuildObstacle(
+  disk: Disk,
+  inspection: Inspection,
+  unixMs: number,
+): string | undefined {
+  const { length } = recentRebuilds(disk, inspection, unixMs);
+  if (length < REBUILDS_PER_HOUR) return undefined;
+  return `it was rebuilt ${length} times in the last hour, so check the disk`;
 }
 
 function belongsToLog({ wal, ids }: Inspection, commit: Commit): boolean {
@@ -193,25 +241,32 @@ export function* loadOffline(
 
 function* replay(
   deps: RebuildDeps,
-  { wal, database }: Inspection,
+  inspection: Inspection,
   { backend, path, lastIndex }: { backend: Backend; path: string; lastIndex: number },
 ): Task<Rebuilt> {
   const { disk, clock, onReplayed } = deps;
   const state = yield* loadOffline(deps, backend);
   const commit = (): Task => waitFor((resume) => backend.commit(resume));
-  const [damaged] = database.commits;
+  const { wal } = inspection;
+  const expected = expectedChecksum(disk, inspection);
   const after = backend.appliedIndex;
   const last = Math.min(lastIndex, reachFrom(wal, after));
-  let matchesChecksum = false;
+  const currentChecksum = (): number | undefined => {
+    const [current] = readCommits(disk, path);
+    return current && reproducibleChecksum(disk, current);
+  };
+  let replayed = after === expected?.index ? currentChecksum() : undefined;
   let pauseAtMs = clock.monotonicMs() + SLICE_MS;
   for (const entry of readEntries(disk, wal, { after, last })) {
     if (entry.term < backend.term) throw new Error(`entry ${entry.index} is of another history`);
     yield* applyOffline(state, backend, entry);
-    if (entry.index === damaged?.appliedIndex && damaged.recordsChecksum !== undefined) {
+    if (entry.index === expected?.index) {
       yield* commit();
-      matchesChecksum = readCommits(disk, path)[0]?.recordsChecksum === damaged.recordsChecksum;
+      replayed = currentChecksum();
     }
     if (clock.monotonicMs() < pauseAtMs) continue;
+    // The size of a lost database is unknown, and a quarantined member still appends to its WAL.
+    checkDiskSpace(disk, dirname(path), "the rebuild", backend.uncommittedBytes, WAL_RESERVE_BYTES);
     onReplayed?.(entry.index, last);
     yield* nextIteration(clock);
     pauseAtMs = clock.monotonicMs() + SLICE_MS;
@@ -221,7 +276,13 @@ function* replay(
   const [result] = readCommits(disk, path);
   const problem = result ? yield* runInSlices(clock, verifyCommit(disk, result)) : "it is empty";
   if (problem !== undefined) throw new Error(`the rebuilt database is corrupted: ${problem}`);
-  return { index: backend.appliedIndex, revision: state.mvcc.currentRevision, matchesChecksum };
+  const position = { index: backend.appliedIndex, revision: state.mvcc.currentRevision };
+  if (expected === undefined || replayed === undefined) return { ...position, checksum: "unknown" };
+  // If the stored checksum is what is damaged, the old records still add up to the right one.
+  const matches =
+    replayed === expected.checksum ||
+    replayed === (yield* runInSlices(clock, readAllPages(disk, expected.commit))).checksum;
+  return { ...position, checksum: matches ? "match" : "mismatch" };
 }
 
 /** Copies a database file, and points both meta pages of the copy at one commit. */
@@ -257,21 +318,36 @@ function* fetchBackup(
 ): Task {
   const { disk, random, openBackups } = deps;
   if (openBackups === undefined) throw new Error("no backup destination is configured");
-  // A canceled download runs until it misses this directory, so no later one may reuse the name.
+  // A canceled download runs until its next read, so no later one may reuse the name.
   const scratchDir = `${path}.${Buffer.from(random.bytes(4)).toString("hex")}`;
   disk.makeDirectory(scratchDir);
+  const controller = new AbortController();
+  let hasProgressed = true;
+  const onProgress = (): void => {
+    hasProgressed = true;
+  };
+  function* watchdog(): Task<string> {
+    while (hasProgressed) {
+      hasProgressed = false;
+      yield* sleep(deps.clock, BACKUP_STALL_MS);
+    }
+    throw new Error("the backup destination is not responding");
+  }
   try {
-    const downloaded = yield* waitFor<string>((resume) => {
+    const download = waitFor<string>((resume) => {
       // The task must not resume inside the promise, which would swallow a failed assertion.
       const settle = (result: string | Error): void =>
         deps.clock.setImmediate(() => resume(result));
       openBackups()
-        .then((source) => openBackup({ ...deps, scratchDir }, source, inspection, base))
+        .then((source) => abortable(source, controller.signal))
+        .then((source) => openBackup({ ...deps, scratchDir, onProgress }, source, inspection, base))
         .then((replayer) => replayer.detach())
         .then(settle, settle);
     });
-    disk.rename(downloaded, path);
+    disk.rename(yield* race([download, watchdog()]), path);
   } finally {
+    // This makes the download close its files, which a shutdown or a restart waits for.
+    controller.abort();
     removeQuietly(disk, scratchDir);
   }
   const [commit] = readCommits(disk, path);
@@ -280,8 +356,37 @@ function* fetchBackup(
   }
 }
 
+/** Returns a source whose reads fail once `signal` is aborted, even if they hang. */
+function abortable(source: ArchiveSource, signal: AbortSignal): ArchiveSource {
+  const unlessAborted = <Result>(start: () => Promise<Result>): Promise<Result> =>
+    new Promise((resolve, reject) => {
+      signal.throwIfAborted();
+      const abort = (): void => reject(signal.reason);
+      onAbort(signal, abort);
+      void start()
+        .then(resolve, reject)
+        .finally(() => offAbort(signal, abort));
+    });
+  return {
+    list: (directory) => unlessAborted(() => source.list(directory)),
+    async *read(path) {
+      const chunks = source.read(path)[Symbol.asyncIterator]();
+      try {
+        for (;;) {
+          const { done, value } = await unlessAborted(() => chunks.next());
+          if (done === true) return;
+          yield value;
+        }
+      } finally {
+        // This is not awaited, because it queues behind a read that hangs.
+        chunks.return?.().catch(() => {});
+      }
+    },
+  };
+}
+
 async function openBackup(
-  deps: RebuildDeps & { readonly scratchDir: string },
+  deps: RebuildDeps & { readonly scratchDir: string; readonly onProgress: () => void },
   source: ArchiveSource,
   { wal }: Inspection,
   base: Extract<Base, { kind: "backup" }>,

@@ -14,15 +14,17 @@ import { readCatalog, type Timeline } from "../backup/archive-catalog.ts";
 import { NO_CONF_STATE } from "../backup/replayer.ts";
 import { type MemberOptions, minLeaseTtlSeconds } from "../options.ts";
 import type { Inspection } from "./inspection.ts";
-import { type Base, describeBase, type RebuildDeps, rebuildDatabase } from "./rebuild.ts";
+import {
+  type Base,
+  describeBase,
+  expectedChecksum,
+  findRebuildObstacle,
+  type RebuildDeps,
+  rebuildDatabase,
+  recentRebuilds,
+} from "./rebuild.ts";
 
-/**
- * A disk that corrupts more rebuilt databases than this needs an operator.
- * @atLeast 2 because an interrupted rebuild may count too
- */
-const REBUILDS_PER_HOUR = 3;
 const LISTING_TIMEOUT_MS = 20_000;
-const HOUR_MS = 3_600_000;
 const PROGRESS_LOG_INTERVAL_MS = 5000;
 
 export interface SelfRepairDeps
@@ -38,7 +40,7 @@ interface RebuildGoal {
   /** A committed index that is not before the WAL's newest snapshot. */
   readonly index: number;
   /** A revision that the member is known to have reached, and that the WAL must account for. */
-  readonly seenRevision?: number;
+  readonly seenRevision: number;
   /** Called just before the result becomes the database. The directory must then be quarantined. */
   readonly beforeInstall: (base: Base) => void;
 }
@@ -50,17 +52,15 @@ interface RebuildGoal {
 export function* rebuildInPlace(
   deps: SelfRepairDeps,
   inspection: Inspection,
-  { bases, index, seenRevision = 0, beforeInstall }: RebuildGoal,
+  { bases, index, seenRevision, beforeInstall }: RebuildGoal,
 ): Task<Base> {
   const { disk, clock, log, options, dataDir } = deps;
   if (bases.length === 0)
     throw new Error("the WAL does not reach back to an intact state or backup");
-  const recent = (dataDir.records.read(Records.rebuilds) ?? []).filter(
-    (unixMs) => Math.abs(clock.wallMs() - unixMs) < HOUR_MS,
-  );
-  if (recent.length >= REBUILDS_PER_HOUR) {
-    throw new Error(`it was rebuilt ${recent.length} times in the last hour, so check the disk`);
-  }
+  const obstacle = findRebuildObstacle(disk, inspection, clock.wallMs());
+  if (obstacle !== undefined) throw new Error(obstacle);
+  // The WAL's commit index can lag behind the entry at which the result can be verified.
+  const lastIndex = Math.max(index, expectedChecksum(disk, inspection)?.index ?? 0);
   const archivedIndex = yield* lastArchivedIndex(deps, inspection);
   if (archivedIndex > inspection.wal.lastIndex) {
     throw new Error(
@@ -74,7 +74,7 @@ export function* rebuildInPlace(
     onReplayed(replayed) {
       if (clock.monotonicMs() - loggedAtMs < PROGRESS_LOG_INTERVAL_MS) return;
       loggedAtMs = clock.monotonicMs();
-      log.info("replaying the WAL", { index: replayed, "last-index": index });
+      log.info("replaying the WAL", { index: replayed, "last-index": lastIndex });
     },
   };
   // Startup removes the files with this prefix.
@@ -85,11 +85,14 @@ export function* rebuildInPlace(
       const name = describeBase(base);
       log.info("rebuilding the database", { base: name });
       const result = yield* attempt(
-        rebuildDatabase(rebuildDeps, inspection, { base, lastIndex: index, path }),
+        rebuildDatabase(rebuildDeps, inspection, { base, lastIndex, path }),
       );
       if (result instanceof Error) failures.push(`${name}: ${result.message}`);
-      else if (result.index < index)
+      else if (result.index < lastIndex)
         failures.push(`${name}: the WAL lacks entry ${result.index + 1}`);
+      // Another base cannot settle whether the WAL or the old database is the wrong one.
+      else if (result.checksum === "mismatch")
+        throw new Error(`replaying the WAL on ${name} does not reproduce the database's checksum`);
       // Each remaining entry creates at most one revision.
       else if (
         result.revision + Math.max(0, inspection.wal.lastIndex - result.index) <
@@ -97,13 +100,14 @@ export function* rebuildInPlace(
       )
         throw new Error(`its pages have revision ${seenRevision}, which the WAL has lost`);
       else {
+        const recent = recentRebuilds(disk, inspection, clock.wallMs());
         dataDir.records.write(Records.rebuilds, [...recent, Math.round(clock.wallMs())]);
         beforeInstall(base);
         dataDir.useDatabase(path);
         log.warn("rebuilt the database from the WAL", {
           base: name,
           "applied-index": result.index,
-          "confirmed-by-stored-checksum": result.matchesChecksum,
+          "confirmed-by-stored-checksum": result.checksum === "match",
         });
         return base;
       }

@@ -8,7 +8,7 @@
 // The scan keeps about 100 bytes per leaf. leaf-merge.ts reads the records.
 
 import { STEP_US, type Steps } from "../../base/job.ts";
-import type { Disk, File } from "../../io/io.ts";
+import type { File } from "../../io/io.ts";
 import { readValidMetas } from "../../storage/bolt/meta.ts";
 import {
   DEFAULT_PAGE_SIZE,
@@ -20,7 +20,7 @@ import {
   viewOf,
 } from "../../storage/bolt/page.ts";
 import { Bucket, hasRevisionShape, readRevision } from "../../storage/schema.ts";
-import { type Inspection, unlessDamaged } from "../damage/inspection.ts";
+import { unlessDamaged } from "../damage/inspection.ts";
 import { IMPLAUSIBLE_REVISION } from "./report.ts";
 import { isRootPage, type Root, readRoot } from "./roots.ts";
 
@@ -275,19 +275,4 @@ class Forest {
 
 function isAscending(revisions: readonly Revision[]): boolean {
   return revisions.every((one, at) => at === 0 || compareRevisions(revisions[at - 1]!, one) < 0);
-}
-
-/** The leaves of a corrupted database may be the only trace of writes that the WAL has lost. */
-export function* lastRevisionInPages(disk: Disk, { database }: Inspection): Steps<number> {
-  if (database.corruption === undefined) return 0;
-  const file = disk.open(database.path, { mode: "read" });
-  try {
-    const { leaves } = yield* scanPages(file, /* isWellFormed */ false, () => {});
-    const revisions = new Set(leaves.flatMap(({ main, lastMain }) => [main, lastMain]));
-    // Unless the damage is known to be elsewhere, the highest one may be due to a flipped bit.
-    const skipped = database.commits[0]?.appliedIndex === undefined ? 0 : 1;
-    return [...revisions].sort((left, right) => right - left)[skipped] ?? 0;
-  } finally {
-    file.close();
-  }
 }

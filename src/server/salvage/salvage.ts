@@ -247,14 +247,18 @@ class Salvage {
     this.#isEndOpen ||= isOverwritten;
     // A cluster that was restored or created again has the same IDs, indexes and terms.
     this.#mayBeForeign =
-      commit !== undefined && commit.path === snapshotPath && !rebuilt.matchesChecksum;
-    this.#isProven = (commit?.hasChecksums ?? true) || rebuilt.matchesChecksum;
+      commit !== undefined && commit.path === snapshotPath && rebuilt.checksum !== "match";
+    this.#isProven = (commit?.hasChecksums ?? true) || rebuilt.checksum === "match";
+    if (rebuilt.checksum === "mismatch") {
+      this.#doubts.gaps.add(2, Infinity);
+      this.#doubts.notes.push("Replaying the WAL does not reproduce the database's checksum.");
+    }
     if (commit !== undefined) {
       const name = commit.path === snapshotPath ? "the snapshot" : commit.path;
       this.#sources.push(`${name}, as of entry ${base.index}`);
     }
     if (rebuilt.index > base.index) {
-      const proof = rebuilt.matchesChecksum ? ", which reproduce the database's checksum" : "";
+      const proof = rebuilt.checksum === "match" ? ", which reproduce the database's checksum" : "";
       this.#sources.push(`WAL entries ${base.index + 1} to ${rebuilt.index}${proof}`);
     }
   }

@@ -12,7 +12,7 @@
 // The scan keeps only the positions of the entries, so its memory does not grow with their size.
 
 import { STEP_US, type Steps } from "../../base/job.ts";
-import type { Disk } from "../../io/io.ts";
+import type { Disk, File } from "../../io/io.ts";
 import type { HardState } from "../../wire/generated/messages/raft.ts";
 import { decodeSnapshot } from "../../wire/generated/messages/record.ts";
 import { ProtoError } from "../../wire/protobuf/reader.ts";
@@ -29,10 +29,15 @@ import { RecordType, type WalEntry } from "./record.ts";
 import { hasWal, listSegments, type SegmentName, WalError } from "./segment.ts";
 
 /**
- * How far every startup looks past the end of the log, instead of reading up to 64 MB of zeros.
- * @fixed because a longer hole goes unnoticed
+ * Every startup reads this much after the end of the log, and samples the rest of the segment.
+ * Reading all of its 64 MB of zeros would take over 100 ms.
+ * @fixed because it decides which holes are noticed
  */
 const LOOKAHEAD_BYTES = 2 * 1024 * 1024;
+/** @fixed because fewer bytes of records can go unnoticed after a longer hole */
+const SAMPLE_INTERVAL_BYTES = 256 * 1024;
+/** @fixed at the page size, because a smaller read costs the same */
+const SAMPLE_BYTES = 4096;
 const MISSING_RECORDS = "records that had been synced are missing (unexpected EOF)";
 
 /** Consecutive entries of one term that can be read in one pass over one segment. */
@@ -143,17 +148,33 @@ export function* readEntries(
  * Checks that at most one incomplete write follows `tail`, so that the rest may be discarded.
  * @throws WalError if the apparent end of the log is a hole
  */
-export function* checkTail(disk: Disk, directory: string, tail: WalTail, lastIndex: number): Steps {
+export function* checkTail(
+  disk: Disk,
+  directory: string,
+  { tail, lastIndex, readsAll = false }: { tail: WalTail; lastIndex: number; readsAll?: boolean },
+): Steps {
   const file = disk.open(`${directory}/${tail.segment.name}`, { mode: "read" });
   try {
     const reader = new SegmentReader({ file, isLast: true, crc: tail.crc, verifyEntries: true });
-    if (reader.isZero(tail.offset, tail.offset + LOOKAHEAD_BYTES)) return;
+    const end = tail.offset + LOOKAHEAD_BYTES;
+    if (!readsAll && reader.isZero(tail.offset, end) && (yield* areSamplesZero(file, end))) return;
     if (yield* hasLaterWrite(reader, tail.offset, lastIndex)) {
       throw new WalError(file.path, tail.offset, MISSING_RECORDS);
     }
   } finally {
     file.close();
   }
+}
+
+function* areSamplesZero(file: File, start: number): Steps<boolean> {
+  const [sample, zeros] = [Buffer.alloc(SAMPLE_BYTES), Buffer.alloc(SAMPLE_BYTES)];
+  const sizeBytes = file.sizeBytes();
+  for (let at = start - (start % SAMPLE_BYTES); at < sizeBytes; at += SAMPLE_INTERVAL_BYTES) {
+    file.read(sample, at);
+    if (!sample.equals(zeros)) return false;
+    yield STEP_US;
+  }
+  return true;
 }
 
 /**

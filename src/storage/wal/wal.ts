@@ -139,7 +139,7 @@ export class Wal {
       disk.syncDirectory(directory);
       disk.syncDirectory(dirname(directory));
       const { contents, tail } = yield* readLogSteps(disk, directory, from, readOptions);
-      yield* checkTail(disk, directory, tail, contents.lastIndex);
+      yield* checkTail(disk, directory, { tail, lastIndex: contents.lastIndex });
       readOptions?.check?.(contents);
       if (tail.torn) repairTail(disk, log, directory, tail);
       for (const name of disk.list(directory)) {

@@ -4,10 +4,15 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
+import { Job } from "../../../src/base/job.ts";
+import { runEtcdutl } from "../../../src/cmd/etcdutl/root.ts";
 import { MemoryDisk } from "../../../src/io/memory-disk.ts";
 import { toPromise } from "../../../src/io/task.ts";
 import { findObstacle, probeMembers } from "../../../src/server/bootstrap/quorum-probe.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
+import { MetaKey } from "../../../src/storage/schema.ts";
+import { newestSnapshotsSteps, readLog } from "../../../src/storage/wal/read-log.ts";
+import { RecordEncoder } from "../../../src/storage/wal/record.ts";
 import { DATABASE } from "../../simulation/corruption.ts";
 import {
   FAULTS,
@@ -15,6 +20,7 @@ import {
   type Image,
   imageOf,
   segmentsOf,
+  WAL,
   writeImage,
 } from "../../simulation/damage/faults.ts";
 import { CONTINUOUS_BACKUP } from "../../simulation/features/archive.ts";
@@ -27,6 +33,8 @@ import {
 } from "../../simulation/restoring.ts";
 import { PowerLoss } from "../../simulation/sim-disk.ts";
 import { TestCluster } from "../../simulation/test-cluster.ts";
+import { MemoryConsole } from "../../support/fake-etcdctl.ts";
+import { ManualClock } from "../../support/manual-clock.ts";
 import { scaled } from "../../support/scale.ts";
 
 const KEY_COUNT = 90;
@@ -42,6 +50,7 @@ class Outage {
   readonly errors = new Map<number, string>();
   /** Member 1's files after the first few writes. */
   early: Image | undefined;
+  readonly #unixMs: number;
 
   constructor(
     config: ConstructorParameters<typeof TestCluster>[0],
@@ -60,6 +69,7 @@ class Outage {
     }
     // The WAL is purged every 30 s.
     cluster.world.runFor(config.options?.maxWals === 1 ? 61_000 : 500);
+    this.#unixMs = cluster.member(1).clock.wallMs();
     for (const { number } of cluster.nodes) cluster.crash(number);
     cluster.onFatal = (at, error) => {
       if (error instanceof PowerLoss) return;
@@ -116,6 +126,13 @@ class Outage {
     return (
       this.errors.get(1) ?? cluster.node(1).waitReason ?? `${cluster.member(1).repair?.lastError}`
     );
+  }
+
+  async doctor(): Promise<string> {
+    const console = new MemoryConsole();
+    const clock = Object.assign(new ManualClock(), { wallMs: () => this.#unixMs });
+    await runEtcdutl(["doctor", "/data"], { console, clock, disk: this.cluster.diskOf(1) });
+    return console.output.toString();
   }
 
   get #isFetching(): boolean {
@@ -274,6 +291,7 @@ test("rebuilds stop if the disk is full or keeps corrupting the database", async
     outage.cluster.stop(1);
     outage.damage("db-bit");
   }
+  assert.match(await outage.doctor(), /rebuilt 3 times.*\n +→ run "etcdutl recover/);
   assert.match(await outage.start(), /rebuilt 3 times in the last hour/);
   assert.equal(disk.list("/data/member/snap").filter((name) => name.includes("db")).length, 2);
 });
@@ -421,6 +439,7 @@ test("a .snap file reveals lost entries even if the WAL has no snapshot record",
 test("the continuous backup reveals lost entries", async () => {
   const outage = new Outage({ size: 1, archive: true, options: { snapshotCount: 1000 } });
   revertWal(outage, (image) => image.get(DATABASE)!.fill(0));
+  assert.match(await outage.doctor(), /only if .*continuous backup has no entry.*\n.*recover/);
   assert.match(await outage.start(), /etcdutl recover/);
 });
 
@@ -428,4 +447,172 @@ test("a page that reveals lost entries keeps a member from voting", async () => 
   const outage = new Outage({ size: 3 });
   revertWal(outage, (image) => image.get(DATABASE)!.fill(0, 0, 8192));
   assert.match(await outage.start(), /member replace/);
+});
+
+test("pages reveal lost entries to startup, doctor and recover after the WAL was purged", async () => {
+  const outage = new Outage({ size: 3, options: PURGED });
+  const { cluster } = outage;
+  outage.early = imageOf(cluster.diskOf(1));
+  assert.doesNotMatch(segmentsOf(outage.early)[0]!, /0{16}-/);
+  await outage.start();
+  cluster.stop(1);
+  revertWal(outage, (image) => image.get(DATABASE)!.fill(0, 0, 8192));
+  assert.match(await outage.doctor(), /has applied entry.*\n.*member replace/);
+  assert.match(await outage.start(), /has applied entry.*member replace/);
+  assert.equal((await runRecover(cluster, 1)).diagnosis.action, "replace");
+});
+
+for (const hasLoss of [true, false]) {
+  test(`pages show whether a restored member has lost entries (${hasLoss})`, async () => {
+    const outage = new Outage({ size: 3 }, (cluster) => {
+      const backup = backupOf(300);
+      for (const at of [1, 2, 3])
+        restoreMember(cluster.world, cluster.node(at).machine, backup, cluster.optionsOf(at));
+    });
+    if (hasLoss) revertWal(outage, (image) => image.get(DATABASE)!.fill(0, 0, 8192));
+    else outage.damage("db-bit");
+    assert.match(await outage.start(), hasLoss ? /has revision.*member replace/ : /^serves$/);
+  });
+}
+
+for (const isQuarantined of [false, true]) {
+  test(`a rebuild with the wrong checksum is not served (quarantined: ${isQuarantined})`, async () => {
+    const [other, outage] = ["one", "two"].map((value) => {
+      const made = new Outage({ size: 1 });
+      const member = made.cluster.start(1);
+      assert.ok(made.cluster.awaitReady());
+      made.cluster.put(member, "key", value);
+      assert.ok(made.cluster.awaitResponses());
+      made.cluster.world.runFor(10_000);
+      made.cluster.crash(1);
+      return made;
+    }) as [Outage, Outage];
+    const disk = outage.cluster.diskOf(1);
+    outage.early = imageOf(other.cluster.diskOf(1));
+    revertWal(outage, () => {});
+    outage.damage("db-bit");
+    if (isQuarantined) disk.rename(DATABASE, `${DATABASE}.corrupted`);
+    assert.match(await outage.doctor(), /only if .*agrees with the old database's checksum/);
+    assert.match(await outage.start(), /does not reproduce the database's checksum/);
+    outage.cluster.kill(1);
+    assert.equal((await runRecover(outage.cluster, 1)).report.verdict, "inexact");
+  });
+}
+
+test("damage to the stored checksum itself does not prevent a rebuild", async () => {
+  const outage = new Outage({ size: 1 });
+  const disk = outage.cluster.diskOf(1);
+  const bytes = imageOf(disk).get(DATABASE)!;
+  for (let at = 0; (at = bytes.indexOf(MetaKey.checksums, at + 1)) > 0; )
+    disk.flipBit(DATABASE, 8 * (at + MetaKey.checksums.length));
+  assert.equal(await outage.start(), "serves");
+  assert.match(outage.repairs, /rebuilt/);
+});
+
+for (const [name, survivors] of [
+  ["db-old", 8],
+  ["db-missing", 0],
+] as const) {
+  test(`a hole of 3 MB is not taken for the end of the WAL (${name})`, async () => {
+    const outage = new Outage({ size: 1, options: { snapshotCount: 1000, walSegmentBytes: 8e6 } });
+    const disk = outage.cluster.diskOf(1);
+    const large = Array.from({ length: survivors }, () => Buffer.alloc(40_000, 1));
+    const small = Array.from({ length: 4 }, () => Buffer.of(1));
+    appendToWal(outage, [...large, ...small], /* holeBytes */ 3_000_000);
+    outage.damage(name);
+    const [segment] = segmentsOf(imageOf(disk));
+    const damaged = imageOf(disk).get(segment!)!;
+    assert.match(await outage.start(), /had been synced are missing/);
+    assert.ok(imageOf(disk).get(segment!)!.equals(damaged));
+  });
+}
+
+/** Appends each entry to member 1's WAL as a write of its own. */
+function appendToWal({ cluster }: Outage, entries: readonly Uint8Array[], holeBytes = 0): void {
+  const disk = cluster.diskOf(1);
+  const snapshot = Job.runSync(newestSnapshotsSteps(disk, WAL)).at(-1)!;
+  const { contents, tail } = readLog(disk, WAL, snapshot);
+  const encoder = new RecordEncoder(tail.crc);
+  const state = contents.hardState!;
+  for (const [at, data] of entries.entries()) {
+    const index = contents.lastIndex + 1 + Math.sign(holeBytes) + at;
+    encoder.addEntry({ type: 0, term: state.term, index, data });
+    encoder.addState(state);
+  }
+  const image = imageOf(disk);
+  image.get(`${WAL}/${tail.segment.name}`)!.set(encoder.view(), tail.offset + holeBytes);
+  writeImage(disk, image);
+}
+
+for (const [size, snapshotCount] of [
+  [1, 30],
+  [1, 1000],
+  [3, 30],
+] as const) {
+  test(`a repair does not drop v2 keys (size ${size}, --snapshot-count ${snapshotCount})`, async () => {
+    const outage = new Outage({ size, options: { snapshotCount } });
+    appendToWal(outage, [Buffer.from("\x08\x01\x12\x03PUT\x1a\x06/1/old")]);
+    outage.damage("db-missing");
+    assert.match(await outage.doctor(), /1 v2 key would be lost/);
+    for (const _ of [1, 2]) assert.match(await outage.start(), /1 v2 key would be lost/);
+    assert.equal(await outage.start({ discardsV2Data: true }), "serves");
+  });
+}
+
+test("a member stops joining again until its old copies are deleted", async () => {
+  const outage = new Outage({ size: 3, autoJoin: true });
+  const disk = outage.cluster.diskOf(1);
+  for (const n of [1, 2, 3, 4, 5]) disk.makeDirectory(`/data/member.evicted-${n}`);
+  outage.damage("wal-empty");
+  assert.match(await outage.start(), /aside 5 times.*delete \/data\/member.evicted-1/);
+  disk.remove("/data/member.evicted-1");
+  assert.equal(await outage.start(), "serves");
+});
+
+test("with --auto-repair=false, a member still starts where etcd does, and moves no file", async () => {
+  for (const name of ["snap-empty", "db-missing", "db-empty"] as const) {
+    const snapshotCount = name === "snap-empty" ? 30 : 1000;
+    const outage = new Outage({ size: 1, options: { snapshotCount } });
+    outage.damage(name);
+    assert.equal(await outage.start({ autoRepair: false }), "serves");
+    const names = [...outage.cluster.diskOf(1).contentsOf("/data").keys()];
+    assert.doesNotMatch(names.join(), /\.broken|\.corrupted/);
+    if (name === "db-missing") assert.match(outage.repairs, /missing database was rebuilt/);
+  }
+});
+
+/** Starts only member 1, without its database, and returns once its download of a backup hangs. */
+async function hangInDownload(size: number): Promise<Outage> {
+  const outage = new Outage({ size, archive: true, options: PURGED });
+  const { cluster } = outage;
+  outage.damage("db-missing");
+  let isHanging = false;
+  cluster.archive.bucket.read = async function* () {
+    isHanging = true;
+    yield await new Promise<Uint8Array>(() => {});
+  };
+  cluster.launch(1);
+  for (let ms = 0; ms < 60_000 && !isHanging; ms += 100) {
+    cluster.world.runFor(100);
+    await setImmediate();
+  }
+  assert.ok(isHanging);
+  return outage;
+}
+
+test("a backup download that hangs does not delay the repair from a peer", async () => {
+  const outage = await hangInDownload(3);
+  outage.launch();
+  for (let ms = 0; ms < 15_000; ms += 10) {
+    outage.cluster.world.runFor(10);
+    await setImmediate();
+  }
+  assert.equal(outage.cluster.member(1).status.isQuarantined, false);
+  assert.equal(await outage.start(), "serves");
+});
+
+test("a single member gives up on a backup download that hangs", async () => {
+  const outage = await hangInDownload(1);
+  outage.cluster.world.runFor(600_000);
+  assert.match(outage.errors.get(1) ?? "", /destination is not responding.*etcdutl recover/);
 });

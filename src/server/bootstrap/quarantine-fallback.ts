@@ -2,11 +2,12 @@
 
 import { runInSlices } from "../../io/task.ts";
 import type { MemberCore } from "../core.ts";
+import { inspect } from "../damage/inspection.ts";
+import { isProven, nextStep } from "../damage/plan.ts";
+import { findBases } from "../damage/rebuild.ts";
+import { rebuildInPlace, type SelfRepairDeps } from "../damage/self-repair.ts";
 import type { RepairFallback } from "../integrity/repair.ts";
-import { inspect } from "./inspection.ts";
-import { isProven, nextStep } from "./plan.ts";
-import { findBases } from "./rebuild.ts";
-import { rebuildInPlace, type SelfRepairDeps } from "./self-repair.ts";
+import { findPageEvidence } from "./diagnosis.ts";
 
 export function quarantineFallback(deps: MemberCore & SelfRepairDeps): RepairFallback {
   const { disk, clock, options, backend, raft, memberId, members } = deps;
@@ -17,8 +18,10 @@ export function quarantineFallback(deps: MemberCore & SelfRepairDeps): RepairFal
       const index = backend.appliedIndex;
       const inspection = yield* runInSlices(clock, inspect(disk, options));
       const bases = yield* runInSlices(clock, findBases(disk, inspection));
+      const pages = yield* runInSlices(clock, findPageEvidence(disk, inspection));
       yield* rebuildInPlace(deps, inspection, {
         index,
+        seenRevision: pages.revision,
         bases: bases.filter((base) => isProven(inspection, base, index)),
         beforeInstall: ({ kind }) => {
           // Continuous backup may have used another member's files.
