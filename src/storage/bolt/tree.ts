@@ -461,11 +461,15 @@ export class Tree {
     return isNeeded ? loadChild(this.#store, parent, index) : undefined;
   }
 
-  /** Returns the height of a branch whose leaves have all been written. */
+  /**
+   * Returns the height of a branch whose leaves have all been written, or 0 if they have all been
+   * deleted. Such an empty branch stays in the tree until `rebalance`.
+   */
   #levelsBelow(branch: Node): number {
     for (const { child, page } of branch.inodes) {
-      const levels = child === undefined ? this.#levelsFrom(page) : 1 + this.#levelsBelow(child);
-      if (levels > 0) return levels;
+      if (child === undefined) return this.#levelsFrom(page);
+      const levels = this.#levelsBelow(child);
+      if (levels > 0) return 1 + levels;
     }
     return 0;
   }

@@ -671,3 +671,32 @@ test("repacking reclaims partly empty leaves while other keys change", () => {
   assert.deepEqual(content(store.db.view, "b"), expected);
   assert.ok(store.db.sizeBytes < 0.7 * beforeBytes, `${beforeBytes} to ${store.db.sizeBytes}`);
 });
+
+test("shrinking a deep tree works while the same commits delete whole branches", () => {
+  // Long keys on small pages give the tree four levels.
+  const keyOf = (at: number): string => `${at}`.padStart(100, "0");
+  for (let seed = 1; seed <= scaled(30, 300); seed++) {
+    const random = new SimRandom(seed);
+    const store = new TestDb(1024);
+    const expected = new Map<string, string>();
+    for (let at = 0; at < 600; at++)
+      expected.set(keyOf(at), "v".repeat(random.oneIn(20) ? 3000 : 100));
+    store.commit((tx) => {
+      for (const [key, value] of expected) put(tx, "key", key, value, 0.9);
+    });
+    const deleteRange = (tx: Tx): void => {
+      // A compaction usually deletes the oldest records.
+      const from = random.oneIn(2) ? 0 : random.below(1 + expected.size);
+      for (const key of [...expected.keys()].slice(from, from + random.below(200))) {
+        remove(tx, "key", key);
+        expected.delete(key);
+      }
+    };
+    store.commit(deleteRange);
+    store.shrink = new Shrinker(store.db, /* repacks */ random.oneIn(2));
+    for (let count = 0; count < 4; count++) {
+      store.commit(deleteRange, 1 + random.below(100));
+      assertContent(store.db.view, expected);
+    }
+  }
+});
