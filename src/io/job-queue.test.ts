@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { JobQueue, SLICE_MS } from "./job-queue.ts";
+import { BackgroundSlices, JobQueue, MAX_SLICE_MS, SLICE_MS, type TimeSlice } from "./job-queue.ts";
 
 const STEP_MS = 0.5;
 
@@ -9,10 +9,32 @@ class Harness {
   nowMs = 1000;
   readonly ended: string[] = [];
   #tasks: (() => void)[] = [];
-  readonly queue: JobQueue = new JobQueue({
+  readonly #clock = {
     monotonicMs: () => this.nowMs,
-    setImmediate: (task) => void this.#tasks.push(task),
-  });
+    setImmediate: (task: () => void) => void this.#tasks.push(task),
+  };
+  readonly queue: JobQueue = new JobQueue(this.#clock);
+  readonly #background = new BackgroundSlices(this.#clock);
+
+  /** Starts background work that uses all the time that it is granted. */
+  startBackgroundWork(): void {
+    const work = (slice: TimeSlice): void => {
+      do this.nowMs += STEP_MS;
+      while (slice.endStep());
+      this.#background.request(work);
+    };
+    this.#background.request(work);
+  }
+
+  /** Runs iterations in which requests take `requestMs`. Returns the last one's other time. */
+  runWithRequests(iterations: number, requestMs: number): number {
+    let tookMs = 0;
+    for (let count = 0; count < iterations; count++) {
+      this.nowMs += requestMs;
+      tookMs = this.runIteration();
+    }
+    return tookMs;
+  }
 
   startJob(name: string, steps: number): void {
     let remaining = steps;
@@ -118,4 +140,20 @@ test("work that throws does not stop the queue", () => {
   assert.throws(() => harness.runIteration(), /fault/);
   harness.runIteration();
   assert.deepEqual(harness.ended, ["next"]);
+});
+
+test("a background slice follows the time that requests take, but not a single stall", () => {
+  const harness = new Harness();
+  harness.startBackgroundWork();
+  assert.equal(harness.runWithRequests(100, 0.1), STEP_MS);
+  assert.equal(harness.runWithRequests(1, 5), STEP_MS);
+  assert.equal(harness.runWithRequests(100, 3), 3);
+  assert.equal(harness.runWithRequests(10, 30), MAX_SLICE_MS);
+  assert.equal(harness.runWithRequests(100, 0.1), STEP_MS);
+});
+
+test("background work does not lengthen the slices of other background work", () => {
+  const harness = new Harness();
+  for (let count = 0; count < 3; count++) harness.startBackgroundWork();
+  assert.equal(harness.runWithRequests(1000, 0.1), 3 * STEP_MS);
 });

@@ -10,12 +10,16 @@
 // work (`Clock.jobs`), so client load cannot starve internal work. Each listening port also has its
 // own queues for parsing input.
 //
-// New long-running work belongs in one of these queues. The components below are exceptions and
+// Backend commits, compactions and reads of the WAL for a lagging follower run beside ordinary
+// requests for long periods. They get their slices from `BackgroundSlices`, which keeps them much
+// shorter than 4 ms unless the member is saturated.
+//
+// New long-running work belongs in one of these places. The components below are exceptions and
 // schedule themselves, because a round-robin queue that always uses its full slice cannot give them
 // what they need.
 //
 // Components that must make progress in every iteration, however many jobs are waiting:
-//   ApplyQueue, Wal, CommitJob  The write path. Every write waits for them.
+//   ApplyQueue, Wal             The write path. Every write waits for them.
 //   Outbox, WatchScheduler      They send responses and events, which are on the latency path.
 //   SharedBudget                Eviction must outpace the queued jobs that allocate the memory.
 //   Reauthorizer                A watcher keeps receiving events until it is re-authorized.
@@ -43,6 +47,15 @@ export const SLICE_MS = 4;
  * step, it stays below 10 ms.
  */
 export const MAX_SLICE_MS: number = 2 * SLICE_MS;
+/** The length of a background slice on a member with few requests. */
+const MIN_BACKGROUND_SLICE_MS = 0.25;
+/**
+ * The weight of the latest wait in the moving average that sets a background slice's length. It is
+ * low, so that requests that were delayed by a garbage collection do not wait for a long slice too.
+ */
+const WAIT_SMOOTHING = 0.0625;
+/** Keeps a single long stall from raising that average for many slices. */
+const MAX_COUNTED_WAIT_MS = 4 * MAX_SLICE_MS;
 /** The slice length while connections are being accepted; see `shortenSlices`. */
 const SHORT_SLICE_MS = 0.5;
 /**
@@ -74,10 +87,84 @@ export interface JobQueues {
   /** Work for the member itself and for its peers. */
   readonly internal: JobQueue;
   readonly clients: JobQueue;
+  readonly background: BackgroundSlices;
 }
 
 export function createJobQueues(clock: QueueClock): JobQueues {
-  return { internal: new JobQueue(clock), clients: new JobQueue(clock) };
+  return {
+    internal: new JobQueue(clock),
+    clients: new JobQueue(clock),
+    background: new BackgroundSlices(clock),
+  };
+}
+
+/** A grant of main-thread time that starts when it is created. */
+export class TimeSlice {
+  readonly #clock: QueueClock;
+  readonly #untilMs: number;
+  /** Also ends the slice, because the simulated clock does not advance during one. */
+  #stepsLeft: number;
+
+  constructor(clock: QueueClock, lengthMs: number = MIN_BACKGROUND_SLICE_MS) {
+    this.#clock = clock;
+    this.#untilMs = clock.monotonicMs() + lengthMs;
+    this.#stepsLeft = (MAX_STEPS_PER_SLICE * lengthMs) / MIN_BACKGROUND_SLICE_MS;
+  }
+
+  /** Call it once after each step. Returns true if the slice has time for another step. */
+  endStep(): boolean {
+    return --this.#stepsLeft > 0 && this.#clock.monotonicMs() < this.#untilMs;
+  }
+}
+
+/**
+ * Grants time slices to work that no request is waiting for, but that must keep up with the
+ * requests, such as a compaction or a backend commit.
+ *
+ * A slice lasts as long as the requests take in an average event-loop iteration. At a low request
+ * rate, slices are therefore short, which matters because a write needs several iterations on each
+ * member and waits for a slice in every one. On a saturated member they grow to `MAX_SLICE_MS`, so
+ * the work is not starved.
+ */
+export class BackgroundSlices {
+  readonly #clock: QueueClock;
+  /** The total duration of all slices so far. */
+  #usedMs = 0;
+  /** A moving average of how long other work ran between a `request` and its slice. */
+  #averageWaitMs = 0;
+  /** When the running slice began. Undefined between slices. */
+  #beganMs: number | undefined;
+
+  constructor(clock: QueueClock) {
+    this.#clock = clock;
+  }
+
+  /** Calls `work` in the next event-loop iteration. */
+  request(work: (slice: TimeSlice) => void): void {
+    const clock = this.#clock;
+    const requestedMs = this.#foregroundMs();
+    clock.setImmediate(() => {
+      const waitedMs = Math.min(MAX_COUNTED_WAIT_MS, this.#foregroundMs() - requestedMs);
+      this.#averageWaitMs += WAIT_SMOOTHING * (waitedMs - this.#averageWaitMs);
+      const wantedMs = Math.max(MIN_BACKGROUND_SLICE_MS, this.#averageWaitMs);
+      const lengthMs = Math.min(MAX_SLICE_MS, wantedMs);
+      this.#beganMs = clock.monotonicMs();
+      try {
+        work(new TimeSlice(clock, lengthMs));
+      } finally {
+        this.#usedMs += clock.monotonicMs() - this.#beganMs;
+        this.#beganMs = undefined;
+      }
+    });
+  }
+
+  /**
+   * Reads a clock that stands still during slices. If slices counted, two kinds of background work
+   * would each match the other's last slice, and both would grow to the maximum.
+   */
+  #foregroundMs(): number {
+    return (this.#beganMs ?? this.#clock.monotonicMs()) - this.#usedMs;
+  }
 }
 
 export class JobQueue {

@@ -26,6 +26,7 @@ interface Load {
   readonly hasPendingWrites?: boolean;
   readonly writtenBytesPerMs?: number;
   readonly iterationMs?: number;
+  readonly stepBytes?: number;
   readonly isUrgent?: boolean;
 }
 
@@ -48,7 +49,7 @@ function run(load: Load) {
       sliceMs += STEP_MS;
       result.longestSliceMs = Math.max(result.longestSliceMs, sliceMs);
       const beforeMs = clock.monotonicMs();
-      yield* pace.afterStep(STEP_BYTES);
+      yield* pace.afterStep(load.stepBytes ?? STEP_BYTES);
       if (clock.monotonicMs() > beforeMs) sliceMs = 0;
     }
     result.share = clock.workMs / clock.monotonicMs();
@@ -84,4 +85,8 @@ test("work that is behind gets half of a saturated thread, in slices below 10 ms
 
 test("a member whose writes are stalled is not idle", () => {
   assertShare({ hasRequests: false, hasPendingWrites: true }, 0.25);
+});
+
+test("a few small writes do not make work that has processed nothing yet run without pauses", () => {
+  assertShare({ hasRequests: true, writtenBytesPerMs: 1, stepBytes: 0 }, 0.25);
 });

@@ -19,22 +19,24 @@
 
 import { assert } from "../base/assert.ts";
 import type { Clock } from "./io.ts";
-import { MAX_SLICE_MS, MAX_STEPS_PER_SLICE, SLICE_MS } from "./job-queue.ts";
-import { nextIteration, sleep, type Task } from "./task.ts";
+import { TimeSlice } from "./job-queue.ts";
+import { nextSlice, sleep, type Task } from "./task.ts";
 
 /** The fraction of the time for which work that is ahead runs on a busy member. */
 const BASE_SHARE = 0.25;
 /** How many bytes the work must process for each byte that clients write. */
 const WRITE_RATE_MULTIPLE = 2;
+/**
+ * Work begins this far ahead. A compaction deletes nothing while it searches the key index, so a
+ * single small put would otherwise make it run without pauses.
+ */
+const HEAD_START_BYTES = 256 * 1024;
 /** The time without requests after which a member counts as idle. */
 const IDLE_AFTER_MS = 200;
 /** The resolution of timers. */
 const MIN_PAUSE_MS = 1;
 /** Caps the pause, so that a step that was slow on a busy host does not stall the work. */
 const MAX_PAUSE_MS = 50;
-const MIN_SLICE_MS = 1;
-/** Also ends a slice, because the simulated clock does not advance during one. */
-const STEPS_PER_MS = MAX_STEPS_PER_SLICE / SLICE_MS;
 
 /** Describes what clients are doing, mostly in running totals. */
 interface ClientLoad {
@@ -83,14 +85,14 @@ export class Pace {
   #processedBytes = 0;
   /** When the last pause ended. */
   #resumedMs: number;
-  #sliceMs = MIN_SLICE_MS;
-  #sliceSteps = 0;
+  #slice: TimeSlice;
 
   constructor(pacer: Pacer, isUrgent: () => boolean) {
     this.#pacer = pacer;
     this.#isUrgent = isUrgent;
     this.#initialWrittenBytes = pacer.load.writtenBytes();
     this.#resumedMs = pacer.clock.monotonicMs();
+    this.#slice = new TimeSlice(pacer.clock);
   }
 
   get isMemberIdle(): boolean {
@@ -103,33 +105,26 @@ export class Pace {
 
   get isBehind(): boolean {
     const writtenBytes = this.#pacer.load.writtenBytes() - this.#initialWrittenBytes;
-    return this.#processedBytes < WRITE_RATE_MULTIPLE * writtenBytes;
+    return this.#processedBytes + HEAD_START_BYTES < WRITE_RATE_MULTIPLE * writtenBytes;
   }
 
   /**
-   * Call it after each step of about 0.5 ms on the main thread. Returns immediately while the time
+   * Call it after each short step on the main thread. Returns immediately while the time
    * slice lasts. A positive `minPauseMs` ends the slice.
    */
   *afterStep(bytes: number, minPauseMs = 0): Task {
     const { clock } = this.#pacer;
-    const endedMs = clock.monotonicMs();
-    const hasTimeLeft =
-      endedMs - this.#resumedMs < this.#sliceMs &&
-      ++this.#sliceSteps < STEPS_PER_MS * this.#sliceMs;
-    if (hasTimeLeft && minPauseMs === 0) {
+    if (minPauseMs === 0 && this.#slice.endStep()) {
       this.#processedBytes += bytes;
       return;
     }
     const pauseMs = Math.max(minPauseMs, this.endBatch(bytes));
     try {
-      yield* pauseMs > 0 ? sleep(clock, pauseMs) : nextIteration(clock);
+      if (pauseMs > 0) yield* sleep(clock, pauseMs);
+      this.#slice = yield* nextSlice(clock);
     } finally {
       this.#resumedMs = clock.monotonicMs();
-      this.#sliceSteps = 0;
     }
-    // Without a pause, take as much time as the rest of the event-loop iteration did.
-    const wantedMs = pauseMs > 0 ? 0 : this.isMemberIdle ? SLICE_MS : this.#resumedMs - endedMs;
-    this.#sliceMs = Math.min(MAX_SLICE_MS, Math.max(MIN_SLICE_MS, wantedMs));
   }
 
   /** Call it after each batch that ran off the main thread, or that yielded by itself. */

@@ -30,7 +30,7 @@ import { assert, InvariantError } from "../base/assert.ts";
 import { GeneratorJob, type Steps } from "../base/job.ts";
 import { type RpcError, RpcFailure } from "../wire/status.ts";
 import type { Clock } from "./io.ts";
-import type { JobLabel, JobQueue } from "./job-queue.ts";
+import { type JobLabel, type JobQueue, MAX_SLICE_MS, type TimeSlice } from "./job-queue.ts";
 
 /** Sequential background work that produces a `T`. It does nothing until `yield*` or `spawn`. */
 export type Task<T = void> = Generator<Wait, T, unknown>;
@@ -100,6 +100,11 @@ export function nextIteration(clock: Pick<Clock, "setImmediate">): Task {
   return waitFor((resume) => clock.setImmediate(resume));
 }
 
+/** Like `nextIteration`, for background work. Returns the time slice that it may use. */
+export function nextSlice(clock: Pick<Clock, "jobs">): Task<TimeSlice> {
+  return waitFor((resume) => clock.jobs.background.request(resume));
+}
+
 /**
  * Runs time-sliced CPU work and returns its result. After cancellation, only the `finally` blocks
  * of `steps` run.
@@ -126,9 +131,6 @@ export function* runJob<T>(queue: JobQueue, steps: Steps<T>, label: JobLabel): T
   }
 }
 
-/** How long `runInSlices` runs before it lets the event loop handle signals and probes. */
-const SLICE_MS = 8;
-
 /**
  * Like `runJob`, for a process that serves no clients. It starts immediately, and bypasses the
  * `JobQueue`, which would log slow steps as event-loop stalls.
@@ -139,7 +141,7 @@ export function* runInSlices<T>(
 ): Task<T> {
   try {
     for (;;) {
-      const untilMs = clock.monotonicMs() + SLICE_MS;
+      const untilMs = clock.monotonicMs() + MAX_SLICE_MS;
       do {
         const { done, value } = steps.next();
         if (done === true) return value;

@@ -12,6 +12,7 @@ import { assert } from "../base/assert.ts";
 import { CorruptionError } from "../base/corruption-error.ts";
 import type { Steps } from "../base/job.ts";
 import type { Clock, Timer } from "../io/io.ts";
+import type { TimeSlice } from "../io/job-queue.ts";
 import { BackendMetrics, type BackendOptions } from "./backend-options.ts";
 import { Batch, ChunkAllocator, type RecordBatch, sortedChanges } from "./batch.ts";
 import type { Inode } from "./bolt/node.ts";
@@ -481,7 +482,7 @@ function runCallbacks(callbacks: readonly (() => void)[]): void {
   for (const done of callbacks) done();
 }
 
-// Writes one batch to disk in four phases, in steps that each block the main thread for 1 to 3 ms:
+// Writes one batch to disk in four phases, in short steps that run in background time slices:
 //
 //   1. Fill: apply the batch to the transaction's B+trees (several steps).
 //   2. Spill the leaves: serialize the modified leaf nodes into pages (several steps).
@@ -497,7 +498,7 @@ function runCallbacks(callbacks: readonly (() => void)[]): void {
 /** The fill factor for an append-only bucket, the same as in etcd. */
 const APPEND_FILL_FACTOR = 0.9;
 /** The budget per step. All costs are estimates in microseconds. */
-const STEP_COST = 2000;
+const STEP_COST = 100;
 const COST_APPEND = 0.5;
 const COST_CHANGE = 1.5;
 const COST_NODE = 5;
@@ -554,43 +555,55 @@ export class CommitJob {
   }
 
   start(): void {
-    this.#scheduleStep(() => this.#fill());
+    this.#schedule((slice) => this.#fill(slice));
   }
 
-  /** Runs a step in its own event-loop iteration. */
-  #scheduleStep(step: () => void): void {
-    this.#options.clock.setImmediate(() => {
+  /** Runs `work` in its own event-loop iteration. */
+  #schedule(work: (slice: TimeSlice) => void): void {
+    this.#options.clock.jobs.background.request((slice) => {
       if (this.#isFinished) return;
       try {
-        step();
+        work(slice);
       } catch (error) {
         this.#complete(error as Error);
       }
     });
   }
 
-  #fill(): void {
+  #fill(slice: TimeSlice): void {
+    const { prefetcher } = this.#options.store;
+    do {
+      if (this.#fillStep()) {
+        this.#spillLeaves(slice);
+        return;
+      }
+    } while (!prefetcher.hadCacheMiss && slice.endStep());
+    this.#enqueue(this.tx.output.takeFullRuns());
+    const resume = (): void => this.#schedule((next) => this.#fill(next));
+    prefetcher.afterPrefetch(resume, /* isUrgent */ true);
+  }
+
+  /** Returns true when the transaction has all changes. */
+  #fillStep(): boolean {
     // `tx.nodesTouched` is a running total of nodes, so subtract the work of the earlier steps.
     let cost = -this.tx.nodesTouched * COST_NODE;
     const { prefetcher } = this.#options.store;
     do {
       const { value, done } = this.#fillSteps.next();
-      if (done === true) {
-        this.#spillLeaves();
-        return;
-      }
+      if (done === true) return true;
       cost += value;
     } while (cost + this.tx.nodesTouched * COST_NODE < STEP_COST && !prefetcher.hadCacheMiss);
-    this.#enqueue(this.tx.takeRuns());
-    prefetcher.afterPrefetch(() => this.#scheduleStep(() => this.#fill()), /* isUrgent */ true);
+    return false;
   }
 
-  #spillLeaves(): void {
+  #spillLeaves(slice: TimeSlice): void {
     const startMs = this.#nowMs();
-    const areLeavesSpilled = this.tx.spillLeaves(STEP_COST / COST_NODE);
-    this.#enqueue(this.tx.takeRuns());
+    let isDone: boolean;
+    do isDone = this.tx.spillLeaves(STEP_COST / COST_NODE);
+    while (!isDone && slice.endStep());
+    this.#enqueue(this.tx.output.takeFullRuns());
     this.#leafSpillMs += this.#nowMs() - startMs;
-    this.#scheduleStep(() => (areLeavesSpilled ? this.#rebalanceAndSpill() : this.#spillLeaves()));
+    this.#schedule((next) => (isDone ? this.#rebalanceAndSpill() : this.#spillLeaves(next)));
   }
 
   #rebalanceAndSpill(): void {
@@ -734,7 +747,7 @@ function* fillFromBatch(
   }
   if (batch.records.count > 0 || !batch.deletedRecords.isEmpty) {
     const tree = tx.bucket(Bucket.key, APPEND_FILL_FACTOR);
-    yield* deleteRecords(tx, tree, batch.deletedRecords.all, delta);
+    yield* deleteRecords(tx, tree, batch.deletedRecords, delta);
     yield* appendRecords(tree, batch.records, delta);
   }
   checksums.writeTo(tx, delta);

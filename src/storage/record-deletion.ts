@@ -9,17 +9,16 @@
 //   leaves concurrently. Those that missed are retried in the next round.
 
 import type { Steps } from "../base/job.ts";
-import type { RecordDeletion } from "./batch.ts";
+import type { DeletedRecords, RecordDeletion } from "./batch.ts";
 import { compareBytes } from "./bolt/page.ts";
 import type { Tree } from "./bolt/tree.ts";
 import type { Tx } from "./bolt/tx.ts";
 import { addEntry, type Checksums } from "./checksum.ts";
 import { Bucket } from "./schema.ts";
 
-/** The limits of one round: deletions, cache misses, and work (see `Tx.nodesTouched`). */
-const ROUND_DELETIONS = 256;
-const ROUND_MISSES = 64;
-const ROUND_NODES = 128;
+/** The limits of one round: the deletions that it attempts, and its `Tx.nodesTouched`. */
+const ROUND_DELETIONS = 64;
+const ROUND_NODES = 32;
 const DELETION_COST_US = 1.5;
 
 /**
@@ -29,14 +28,14 @@ const DELETION_COST_US = 1.5;
 export function* deleteRecords(
   tx: Tx,
   tree: Tree,
-  deletions: readonly RecordDeletion[],
+  deletions: DeletedRecords,
   sums: Checksums,
 ): Steps {
   let retries: RecordDeletion[] = [];
-  for (let next = 0; next < deletions.length || retries.length > 0; ) {
-    const added = deletions.slice(next, next + ROUND_DELETIONS - retries.length);
-    next += added.length;
-    const round = retries.concat(added);
+  for (let next = 0; next < deletions.count || retries.length > 0; ) {
+    const round = retries;
+    while (round.length < ROUND_DELETIONS && next < deletions.count)
+      round.push(deletions.at(next++));
     const workEnd = tx.nodesTouched + ROUND_NODES;
     retries = [];
     let at = 0;
@@ -44,7 +43,7 @@ export function* deleteRecords(
       at += deleteFrom(tree, round, at, sums);
     };
     while (at < round.length) {
-      const mayTry = retries.length < ROUND_MISSES && tx.nodesTouched < workEnd;
+      const mayTry = tx.nodesTouched < workEnd;
       if (!mayTry || !tx.tryNonBlocking(deleteNext)) retries.push(round[at++]!);
     }
     yield (round.length - retries.length) * DELETION_COST_US;

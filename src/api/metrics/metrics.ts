@@ -766,7 +766,8 @@ function statusMetrics(member: Member): Metric[] {
 }
 
 function jobMetrics({ clock }: Member): Metric[] {
-  const queues: [string, JobQueue][] = Object.entries(clock.jobs);
+  const { internal, clients } = clock.jobs;
+  const queues = Object.entries({ internal, clients });
   const perQueue = (read: (queue: JobQueue) => number) => (): Sample[] =>
     queues.map(([name, queue]) => ({ labels: { queue: name }, value: read(queue) }));
   return [

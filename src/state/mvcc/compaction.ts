@@ -44,6 +44,11 @@ import type { Tombstone } from "./tombstone-journal.ts";
 
 /** Records hashed per step: about 0.5 ms. */
 const HASH_STEP_RECORDS = 200;
+/**
+ * A step is this many times shorter than a step of a large request (`Mvcc.keysPerStep`), because a
+ * write can wait for a step in each of its event-loop iterations.
+ */
+const STEP_DIVISOR = 4;
 /** Following this many links in a key's history costs about as much as processing one key. */
 const NODES_PER_KEY = 16;
 /**
@@ -229,7 +234,7 @@ export class Compaction {
     for (const job of this.#jobs.splice(0)) job.finish();
   }
 
-  /** Does about 0.5 ms of work. The backend's commit adds to the cost of the deletions. */
+  /** Does up to 0.5 ms of work. The backend's commit adds to the cost of the deletions. */
   step(): CompactionStep {
     const job = this.#jobs[0];
     this.#stepRecordCount = 0;
@@ -263,6 +268,10 @@ export class Compaction {
     const job = this.#jobs[0];
     if (job === undefined || job.phase === "hash") return false;
     return this.#mvcc.pins.oldest() < (this.#roundRevision ?? this.#nextRoundRevision(job));
+  }
+
+  get #keysPerStep(): number {
+    return Math.ceil(this.#mvcc.keysPerStep / STEP_DIVISOR);
   }
 
   #nextRoundRevision({ revision, records }: CompactionJob): number {
@@ -368,7 +377,7 @@ export class Compaction {
     const { index, keysPerStep } = this.#mvcc;
     const { history } = index;
     const runRecords = keysPerStep ** 2;
-    for (let remaining = keysPerStep; remaining > 0; ) {
+    for (let remaining = this.#keysPerStep; remaining > 0; ) {
       const key = this.#dueKey;
       if (key !== undefined && key.scanNode !== 0) {
         if (key.scannedCount++ % runRecords === 0) key.runs.push(key.scanNode);
@@ -435,11 +444,11 @@ export class Compaction {
 
   /** Deletes some of the collected records. Returns true when none remain. */
   #delete(job: CompactionJob): boolean {
-    const { records, index, spaceUsage, tombstoneJournal, keysPerStep } = this.#mvcc;
+    const { records, index, spaceUsage, tombstoneJournal } = this.#mvcc;
     const obsolete = this.#obsolete;
     const tombstones: Tombstone[] = [];
     // A large record counts as several records against this budget (`workUnitsOf`).
-    let remaining = Math.min(keysPerStep, this.#batchLimit);
+    let remaining = Math.min(this.#keysPerStep, this.#batchLimit);
     while (remaining > 0 && obsolete.count > 0) {
       obsolete.pop();
       const { main, sub, slot } = obsolete;
@@ -473,12 +482,12 @@ export class Compaction {
 
   /** Removes the deleted revisions of some keys from the index. Returns true when none remain. */
   #trim(revision: number): boolean {
-    const { index, keysPerStep } = this.#mvcc;
+    const { index } = this.#mvcc;
     const keys = this.#keys;
     // After an index checkpoint is loaded, keys cannot be removed until all of them have been added
     // to the index's hash table.
     if (!new GeneratorJob(index.fillHashTable()).step()) return false;
-    for (let remaining = keysPerStep; remaining > 0 && keys.count > 0; remaining--) {
+    for (let remaining = this.#keysPerStep; remaining > 0 && keys.count > 0; remaining--) {
       keys.pop();
       index.compact(keys.slot, revision);
       remaining -= index.history.visitedNodeCount / NODES_PER_KEY;

@@ -97,9 +97,14 @@ export class PageOutput {
     return slot;
   }
 
-  /** Returns the runs completed since the last call. */
+  /** Returns all pages that have not been taken yet. */
   takeRuns(): Run[] {
     this.#endRun();
+    return this.takeFullRuns();
+  }
+
+  /** Like `takeRuns`, but keeps the last run, so that the next pages can share its write call. */
+  takeFullRuns(): Run[] {
     const runs = this.#runs;
     this.#runs = [];
     return runs;

@@ -131,8 +131,9 @@ export class Tree {
   }
 
   /**
-   * Deletes the leaf that starts with `key` without reading its overflow pages, if the caller wants
-   * to delete all its elements. Returns their number, or 0 if nothing was deleted.
+   * Deletes the leaf that starts with `key` if the caller wants to delete all its elements. That
+   * saves decoding them, and reading the overflow pages. Returns the number of elements, or 0 if
+   * nothing was deleted.
    *
    * @param lastKeyOf receives a count. If the caller is about to delete that many existing keys in
    *   ascending order from `key`, it returns the last of them.
@@ -152,7 +153,7 @@ export class Tree {
         node = loadChild(store, node, index);
         continue;
       }
-      const last = head.overflow > 0 ? lastKeyOf(head.count) : undefined;
+      const last = lastKeyOf(head.count);
       if (last === undefined || head.compareKey(0, key) !== 0) return 0;
       // If all the keys are in this leaf's range, they are its elements.
       if (end !== undefined && compareInode(end, last, 0, last.length) <= 0) return 0;
