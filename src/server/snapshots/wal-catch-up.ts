@@ -3,7 +3,7 @@
 // Raft keeps only the newest entries in memory. For older ones it calls `covers` and `take`, which
 // never wait. A task reads ahead in the background and then tells Raft to continue:
 //
-//   WAL ─► WalReader ─► up to 8 batches per follower ─► take ─► MsgApp
+//   WAL ─► WalReader ─► up to 8 MiB per follower ─► take ─► MsgApp
 //
 // Sending and installing a large database takes minutes, so the leader also keeps the WAL segments
 // that a follower will need, beyond --max-wals. It gives them up if they exceed their budget, if
@@ -21,8 +21,10 @@
 import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Disk } from "../../io/io.ts";
-import { attempt, type Task, type TaskHandle, type TaskScope } from "../../io/task.ts";
+import type { TimeSlice } from "../../io/job-queue.ts";
+import { attempt, nextSlice, type Task, type TaskHandle, type TaskScope } from "../../io/task.ts";
 import type { CompactedLog, LaggingFollower } from "../../raft/core.ts";
+import { payloadBytes } from "../../raft/log.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { Entry, RaftStatus } from "../../raft/ready.ts";
 import { idText } from "../../state/members.ts";
@@ -53,8 +55,8 @@ const MIN_FREE_BYTES = 2 ** 30;
 const MIN_FREE_DATABASE_RATIO = 1 / 4;
 /** No WAL is kept for a follower that has been silent for this long. That allows for a reboot. */
 const MAX_SILENCE_MS = 5 * 60_000;
-/** Batches of about 1 MiB to read ahead for one follower. The last read can add three more. */
-const READ_AHEAD_BATCHES = 8;
+/** How much to read ahead for one follower. The last batch can exceed it. */
+const READ_AHEAD_BYTES = 8 << 20;
 /** The position in the WAL is kept for this long, in case the follower falls behind again. */
 const FEED_IDLE_MS = 10_000;
 /** Between two snapshots, what the followers need changes slowly. */
@@ -88,6 +90,8 @@ interface Feed {
   readonly batches: Entry[][];
   firstIndex: number;
   endIndex: number;
+  /** The size of the entries' data. */
+  sizeBytes: number;
   usedAtMs: number;
   isReading: boolean;
   task: TaskHandle | undefined;
@@ -159,6 +163,7 @@ export class WalCatchUp implements CompactedLog {
     if (feed?.firstIndex !== next) feed = this.#startFeed(id, next);
     const entries = feed.batches.shift() ?? [];
     feed.firstIndex += entries.length;
+    feed.sizeBytes -= payloadBytes(entries);
     feed.usedAtMs = clock.monotonicMs();
     metrics.walEntriesSent.add(entries.length);
     if (!feed.isReading) feed.task = tasks.spawn("WAL catch-up", this.#readAhead(id, feed));
@@ -181,6 +186,7 @@ export class WalCatchUp implements CompactedLog {
       batches: [],
       firstIndex: index,
       endIndex: index,
+      sizeBytes: 0,
       usedAtMs: 0,
       isReading: false,
       task: undefined,
@@ -190,25 +196,26 @@ export class WalCatchUp implements CompactedLog {
   }
 
   *#readAhead(id: bigint, feed: Feed): Task {
-    const { raft, wake } = this.#deps;
+    const { clock, raft, wake } = this.#deps;
     feed.isReading = true;
-    while (feed.batches.length < READ_AHEAD_BATCHES) {
+    let slice: TimeSlice | undefined;
+    while (feed.sizeBytes < READ_AHEAD_BYTES) {
+      if (slice?.endStep() !== true) slice = yield* nextSlice(clock);
       if (!raft.isLeader || feed.endIndex >= raft.firstIndex) break;
       // Compacted entries have been applied, so they are committed and durable.
       const reading = feed.reader.read(feed.endIndex, raft.firstIndex - 1, raft.compactedTerms);
-      const batches = yield* attempt(reading);
-      if (batches instanceof Error) {
+      const batch = yield* attempt(reading);
+      if (batch instanceof Error) {
         this.#feeds.delete(id);
-        this.#giveUp(feed.endIndex, batches);
+        this.#giveUp(feed.endIndex, batch);
         return;
       }
-      for (const batch of batches) {
-        const { index } = batch[0]!;
-        assert(index === feed.endIndex, "gap in WAL batches (got, expected)", index, feed.endIndex);
-        feed.batches.push(batch);
-        feed.endIndex += batch.length;
-      }
-      if (batches.length === 0) continue;
+      if (batch.length === 0) continue;
+      const { index } = batch[0]!;
+      assert(index === feed.endIndex, "gap in WAL batches (got, expected)", index, feed.endIndex);
+      feed.batches.push(batch);
+      feed.endIndex += batch.length;
+      feed.sizeBytes += payloadBytes(batch);
       raft.resumeAppends(id);
       wake();
       // `take` may have given the reader to a new feed. That cancels this task only at its next
@@ -220,11 +227,11 @@ export class WalCatchUp implements CompactedLog {
 
   /** Startup reads only the end of the WAL, so the terms of older entries are found on demand. */
   *#readTerms(from: number): Task {
-    const { disk, wal, raft, log } = this.#deps;
+    const { wal, raft, log } = this.#deps;
     const terms = raft.compactedTerms;
     const known = { index: terms.first, term: terms.term(terms.first) };
     this.#isReadingTerms = true;
-    const older = yield* attempt(readTerms(disk, wal, from, known));
+    const older = yield* attempt(readTerms(this.#deps, wal, from, known));
     this.#isReadingTerms = false;
     if (older instanceof Error) this.#giveUp(known.index, older);
     else if (terms.first === known.index) {

@@ -649,6 +649,8 @@ const MAX_HEADER_BYTES = 2 + 6 + 6;
 const PADDED = 0x80;
 
 interface SegmentReaderOptions {
+  /** How much to read at a time. Defaults to `WINDOW_BYTES`. */
+  readonly windowBytes?: number;
   readonly file: File;
   /** Only the last file can end with a torn write. */
   readonly isLast: boolean;
@@ -685,7 +687,7 @@ export class SegmentReader {
     this.#verifyEntries = options.verifyEntries || options.isLast;
     this.#sizeBytes = options.file.sizeBytes();
     this.crc = options.crc;
-    this.#window = new Uint8Array(Math.min(WINDOW_BYTES, this.#sizeBytes));
+    this.#window = new Uint8Array(Math.min(options.windowBytes ?? WINDOW_BYTES, this.#sizeBytes));
   }
 
   get bytes(): Uint8Array {

@@ -13,6 +13,7 @@ import { readTerms, WalReader } from "./wal-reader.ts";
 class Fixture {
   readonly world: SimWorld;
   readonly disk;
+  readonly clock;
   readonly wal: Wal;
   /** Entry i is at position i - 1. */
   readonly log: WalEntry[] = [];
@@ -22,6 +23,7 @@ class Fixture {
     this.world = new SimWorld(seed);
     const machine = this.world.machine(1n);
     const { clock } = machine.start();
+    this.clock = clock;
     this.disk = machine.disk;
     const options = { disk: this.disk, clock, log: silentLogger, directory: "/wal", segmentBytes };
     this.wal = Wal.create(options, new Uint8Array(1));
@@ -50,7 +52,7 @@ class Fixture {
   read(reader: WalReader, from: number, to: number): WalEntry[] {
     const entries: WalEntry[] = [];
     while (from + entries.length <= to) {
-      entries.push(...this.run(reader.read(from + entries.length, to, this.terms)).flat());
+      entries.push(...this.run(reader.read(from + entries.length, to, this.terms)));
     }
     return entries;
   }
@@ -72,7 +74,7 @@ test("reads the last version of each entry, in any order, while the WAL grows", 
       commit = log.length;
       const from = 1 + random.below(commit);
       assert.deepEqual(fixture.read(reader, from, commit), log.slice(from - 1), `seed ${seed}`);
-      const terms = fixture.run(readTerms(disk, wal, from, log.at(-1)!));
+      const terms = fixture.run(readTerms(fixture, wal, from, log.at(-1)!));
       for (const entry of log.slice(from - 1)) assert.equal(terms.term(entry.index), entry.term);
     }
   }
@@ -101,11 +103,11 @@ test("a corrupted entry is never returned", () => {
 
 test("the terms of entries that a snapshot has replaced are unknown", () => {
   const fixture = new Fixture(1, 65_536);
-  const { disk, wal } = fixture;
+  const { wal } = fixture;
   for (let index = 1; index <= 10; index++) fixture.append(index, 1, 10);
   const base = { index: 7, term: 2, confState: confStateOf(1n) };
   fixture.run(finish((done) => wal.resetToSnapshot(base, { term: 2, vote: 0n, commit: 7 }, done)));
   fixture.append(8, 2, 10);
-  const terms = fixture.run(readTerms(disk, wal, 3, { index: 8, term: 2 }));
+  const terms = fixture.run(readTerms(fixture, wal, 3, { index: 8, term: 2 }));
   assert.deepEqual([terms.first, terms.term(7)], [7, 2]);
 });

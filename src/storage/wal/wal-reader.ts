@@ -8,18 +8,21 @@
 // A segment is opened for one step at a time, so a reader holds nothing that must be released.
 
 import { assert } from "../../base/assert.ts";
-import type { Disk, File } from "../../io/io.ts";
-import { all, finish, type Task } from "../../io/task.ts";
+import type { Clock, Disk, File } from "../../io/io.ts";
+import { all, finish, nextSlice, type Task } from "../../io/task.ts";
 import { TermHistory } from "../../raft/term-history.ts";
 import { decodeSnapshot } from "../../wire/generated/messages/record.ts";
 import { EntryFields, SegmentReader, WINDOW_BYTES } from "./read-log.ts";
 import { RecordType, type WalEntry } from "./record.ts";
 import { type SegmentName, WalError } from "./segment.ts";
 
-/** A step reads up to this many windows of 1 MiB, which takes about 3 ms. */
-const WINDOWS_PER_STEP = 4;
-/** A step reads no further window after this many records, because small records are slower. */
-const MAX_RECORDS_PER_STEP = 5000;
+/** A step reads this much, or one larger record. That takes about 0.25 ms. */
+const STEP_BYTES = 256 * 1024;
+/**
+ * How much is loaded into the page cache at a time. That takes an event-loop iteration, so a
+ * smaller amount would limit the throughput on a saturated member.
+ */
+const PREFETCH_BYTES = 16 * STEP_BYTES;
 
 /** The segments of an open WAL. */
 interface WalSegments {
@@ -49,11 +52,11 @@ export class WalReader {
 
   /**
    * Takes one step toward reading the entries in [from, to], which must be committed and durable.
-   * Returns consecutive entries that start at `from`, in batches of at most 1 MiB or one entry. The
+   * Returns consecutive entries that start at `from`, at most `STEP_BYTES` or one entry. The
    * result is empty if the step only passed earlier records. A canceled step has no effect.
    * @throws Error if the entries are missing, corrupted or unreadable
    */
-  *read(from: number, to: number, terms: Pick<TermHistory, "matches">): Task<WalEntry[][]> {
+  *read(from: number, to: number, terms: Pick<TermHistory, "matches">): Task<WalEntry[]> {
     assert(from > 0 && from <= to, "no entries to read from the WAL (from, to)", from, to);
     const start = requireSegment(this.#wal, from);
     if (from < this.#nextIndex || (this.#cursor?.sequence ?? -1) < start.sequence) {
@@ -61,21 +64,18 @@ export class WalReader {
     }
     this.#nextIndex = from;
     const entry = this.#entry;
-    const batches: WalEntry[][] = [];
-    let window: Uint8Array | undefined;
+    const entries: WalEntry[] = [];
     yield* this.#cursor!.step((record) => {
       if (record.type !== RecordType.Entry) return true;
       if (!entry.read(record)) throw record.corruptionError("malformed entry record");
       const { type, index, term } = entry;
       if (index < this.#nextIndex || !terms.matches(index, term)) return true;
       if (index > this.#nextIndex) throw record.corruptionError(`no entry ${this.#nextIndex}`);
-      if (window !== record.bytes) batches.push([]);
-      window = record.bytes;
-      const data = window.subarray(entry.dataStart, entry.dataEnd);
-      batches.at(-1)!.push({ type, term, index, data });
+      const data = record.bytes.subarray(entry.dataStart, entry.dataEnd);
+      entries.push({ type, term, index, data });
       return ++this.#nextIndex <= to;
     });
-    return batches;
+    return entries;
   }
 }
 
@@ -85,7 +85,7 @@ export class WalReader {
  * @throws Error if the entries are missing, corrupted or unreadable
  */
 export function* readTerms(
-  disk: Disk,
+  { disk, clock }: { readonly disk: Disk; readonly clock: Clock },
   wal: WalSegments,
   from: number,
   known: { readonly index: number; readonly term: number },
@@ -111,7 +111,11 @@ export function* readTerms(
     }
     return !isComplete();
   };
-  while (!isComplete()) yield* cursor.step(visit);
+  while (!isComplete()) {
+    const slice = yield* nextSlice(clock);
+    do yield* cursor.step(visit);
+    while (!isComplete() && slice.endStep());
+  }
   return terms;
 }
 
@@ -129,6 +133,8 @@ class RecordCursor {
   readonly #wal: WalSegments;
   #offset = 0;
   #crc = 0;
+  /** The current segment has been loaded into the page cache up to this offset. */
+  #prefetchedOffset = 0;
 
   constructor(disk: Disk, wal: WalSegments, start: SegmentName) {
     this.#disk = disk;
@@ -137,8 +143,8 @@ class RecordCursor {
   }
 
   /**
-   * Waits for the disk, and then visits the next records until `visit` returns false or the step's
-   * budget is used. The visitor may keep `record.bytes`, which is never overwritten.
+   * Waits for the disk if necessary, and then visits the next records until `visit` returns false
+   * or `STEP_BYTES` are read. The visitor may keep `record.bytes`, which is never overwritten.
    */
   *step(visit: (record: SegmentReader) => boolean): Task {
     const { directory, segments } = this.#wal;
@@ -148,46 +154,40 @@ class RecordCursor {
     }
     const file = this.#disk.open(`${directory}/${segment.name}`, { mode: "read" });
     try {
-      let endOffset = this.#offset + WINDOWS_PER_STEP * WINDOW_BYTES;
-      yield* prefetch(file, this.#offset, endOffset);
-      const first = this.#readerOf(file);
-      if (first.nextRecordEnd > endOffset) {
-        yield* prefetch(file, endOffset, first.nextRecordEnd);
-        endOffset = first.nextRecordEnd;
-      }
-      this.#visitRecords(file, first, endOffset, visit);
+      yield* this.#prefetch(file, this.#offset + STEP_BYTES);
+      // Each step gets a new reader, because a reader overwrites its window when it moves on.
+      const reader = this.#readerOf(file);
+      yield* this.#prefetch(file, reader.nextRecordEnd);
+      do {
+        if (reader.next() === "end") {
+          this.sequence++;
+          this.#offset = this.#prefetchedOffset = 0;
+          return;
+        }
+        this.#offset = reader.offset;
+        this.#crc = reader.crc;
+      } while (visit(reader) && reader.isNextRecordLoaded);
     } finally {
       file.close();
     }
   }
 
-  #visitRecords(
-    file: File,
-    first: SegmentReader,
-    endOffset: number,
-    visit: (record: SegmentReader) => boolean,
-  ): void {
-    let count = 0;
-    // Each window gets a new reader, because a reader overwrites its window when it moves on.
-    for (let reader = first; reader.nextRecordEnd <= endOffset; reader = this.#readerOf(file)) {
-      do {
-        if (reader.next() === "end") {
-          this.sequence++;
-          this.#offset = 0;
-          return;
-        }
-        this.#offset = reader.offset;
-        this.#crc = reader.crc;
-        count++;
-        if (!visit(reader)) return;
-      } while (reader.isNextRecordLoaded);
-      if (count >= MAX_RECORDS_PER_STEP || this.#offset + WINDOW_BYTES > endOffset) return;
-    }
+  *#prefetch(file: File, neededOffset: number): Task {
+    if (neededOffset <= this.#prefetchedOffset) return;
+    const endOffset = Math.max(neededOffset, this.#offset + PREFETCH_BYTES);
+    yield* prefetch(file, this.#prefetchedOffset, endOffset);
+    this.#prefetchedOffset = endOffset;
   }
 
   #readerOf(file: File): SegmentReader {
     // Only durable records are read, so a torn write counts as corruption.
-    const reader = new SegmentReader({ file, isLast: false, crc: this.#crc, verifyEntries: true });
+    const reader = new SegmentReader({
+      file,
+      isLast: false,
+      crc: this.#crc,
+      verifyEntries: true,
+      windowBytes: STEP_BYTES,
+    });
     reader.offset = this.#offset;
     return reader;
   }
