@@ -190,36 +190,43 @@ async function writeOnce(endpoint: string): Promise<void> {
 }
 
 export async function measureCatchUp(bench: Bench): Promise<Row[]> {
-  const idle = { stock: 0, quorate: 0 };
-  const busy = { stock: 0, quorate: 0 };
-  const seconds = { stock: 0, quorate: 0 };
-  for (const kind of KINDS) {
-    process.stderr.write(`follower catch-up of 1 GB, ${kind} …\n`);
-    const cluster = await BenchCluster.start(kind, bench.binaries);
-    const stoppedIndex = ((await cluster.leaderIndex()) + 1) % 3;
-    const liveEndpoints = cluster.endpoints.filter((_, index) => index !== stoppedIndex);
-    await cluster.members[stoppedIndex]!.stop("SIGKILL");
-    const fill = [`--endpoint=${liveEndpoints[0]}`, `--keys=${GIGABYTE_KEYS}`, "--val-size=1000"];
-    await capture(bench.tools.load, ["fill", ...fill, "--clients=20"]);
-    idle[kind] = (await runLoad(cluster, steadyPuts(bench, liveEndpoints, 10))).p99Ms;
-    const startedAt = performance.now();
-    cluster.members[stoppedIndex]!.start();
-    const [result] = await Promise.all([
-      runLoad(cluster, steadyPuts(bench, liveEndpoints, 30)),
-      untilCaughtUp(cluster, stoppedIndex).then(() => {
-        seconds[kind] = (performance.now() - startedAt) / 1000;
-      }),
-    ]);
-    busy[kind] = result.p99Ms;
-    await cluster.stop();
+  const rounds: Record<ServerKind, CatchUp[]> = { stock: [], quorate: [] };
+  for (let round = 1; round <= bench.rounds; round++) {
+    for (const kind of KINDS) {
+      process.stderr.write(`follower catch-up of 1 GB, round ${round}, ${kind} …\n`);
+      const cluster = await BenchCluster.start(kind, bench.binaries);
+      rounds[kind].push(await catchUp(bench, cluster).finally(() => cluster.stop()));
+    }
   }
+  const medians = (field: keyof CatchUp) => ({
+    stock: median(rounds.stock.map((round) => round[field])),
+    quorate: median(rounds.quorate.map((round) => round[field])),
+  });
   const workload = "Follower catches up on 1 GB at 1,000 puts/s";
   const row = rowsFor(workload);
   return [
-    row("duration", "s", seconds),
-    row("p99 put latency", "ms", busy),
-    slowdownRow(workload, idle, busy, /* max */ 3),
+    row("duration", "s", medians("seconds")),
+    row("p99 put latency", "ms", medians("busyP99Ms"), { maxRatio: 1 }),
+    slowdownRow(workload, medians("idleP99Ms"), medians("busyP99Ms"), /* max */ 3),
   ];
+}
+
+type CatchUp = Record<"seconds" | "idleP99Ms" | "busyP99Ms", number>;
+
+async function catchUp(bench: Bench, cluster: BenchCluster): Promise<CatchUp> {
+  const stoppedIndex = ((await cluster.leaderIndex()) + 1) % 3;
+  const liveEndpoints = cluster.endpoints.filter((_, index) => index !== stoppedIndex);
+  await cluster.members[stoppedIndex]!.stop("SIGKILL");
+  const fill = [`--endpoint=${liveEndpoints[0]}`, `--keys=${GIGABYTE_KEYS}`, "--val-size=1000"];
+  await capture(bench.tools.load, ["fill", ...fill, "--clients=20"]);
+  const idle = await runLoad(cluster, steadyPuts(bench, liveEndpoints, 10));
+  const startedAt = performance.now();
+  cluster.members[stoppedIndex]!.start();
+  const [busy, seconds] = await Promise.all([
+    runLoad(cluster, steadyPuts(bench, liveEndpoints, 30)),
+    untilCaughtUp(cluster, stoppedIndex).then(() => (performance.now() - startedAt) / 1000),
+  ]);
+  return { seconds, idleP99Ms: idle.p99Ms, busyP99Ms: busy.p99Ms };
 }
 
 function steadyPuts(bench: Bench, endpoints: readonly string[], seconds: number): Load {

@@ -1,7 +1,9 @@
 // Measures the four kinds of work that each limit their own share of the main thread: a compaction,
 // a watcher that catches up, large lists, and TLS handshakes. They run one at a time and then all
-// together, while another client sends a steady stream of puts.
+// together, while another client sends a steady stream of puts. The results are medians of rounds
+// that alternate between the servers.
 
+import { execFileSync } from "node:child_process";
 import { cpSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -10,7 +12,7 @@ import { Client } from "../../src/client/rpc/client.ts";
 import { startBackgroundProcess } from "../../test/support/background-process.ts";
 import type { Put } from "../analysis/recovery.ts";
 import { type Bench, type Row, rowsFor } from "../analysis/rows.ts";
-import { capture } from "../harness/loads.ts";
+import { capture, median } from "../harness/loads.ts";
 import {
   type Certificate,
   KINDS,
@@ -22,10 +24,10 @@ import {
 const PORT = 25790;
 const KEYS = 200_000;
 /** The load generator writes 100 keys per transaction. */
-const REVISIONS_PER_ROUND = KEYS / 100;
-/** Each key is written this often. The compaction keeps the last two rounds for the watcher. */
-const ROUNDS = 5;
-const COMPACT_REVISION = 1 + (ROUNDS - 2) * REVISIONS_PER_ROUND;
+const REVISIONS_PER_PASS = KEYS / 100;
+/** The compaction keeps the last two passes over the keys for the watcher. */
+const WRITES_PER_KEY = 5;
+const COMPACT_REVISION = 1 + (WRITES_PER_KEY - 2) * REVISIONS_PER_PASS;
 const LISTS = 10;
 const HANDSHAKE_SECONDS = 3;
 const WARM_UP_MS = 2000;
@@ -42,12 +44,15 @@ interface Activity {
   readonly name: string;
   /** Without a unit, the result is the duration. */
   readonly unit?: string;
+  /** The target for the puts' p99 latency, relative to etcd. */
+  readonly maxP99Ratio?: number;
   run(target: Target): Promise<number | undefined>;
 }
 
 const ACTIVITIES: readonly Activity[] = [
   {
     name: "compaction",
+    maxP99Ratio: 1,
     run: async ({ client }) => {
       const request = { revision: COMPACT_REVISION, physical: true };
       await client.kv.compact(request, { timeoutMs: 300_000 });
@@ -57,7 +62,7 @@ const ACTIVITIES: readonly Activity[] = [
   {
     name: "watcher's catch-up",
     run: async ({ load }) => {
-      await load("replay", `--from=${COMPACT_REVISION + 1}`, `--total=${REVISIONS_PER_ROUND / 4}`);
+      await load("replay", `--from=${COMPACT_REVISION + 1}`, `--total=${REVISIONS_PER_PASS / 4}`);
       return undefined;
     },
   },
@@ -71,6 +76,7 @@ const ACTIVITIES: readonly Activity[] = [
   {
     name: "TLS handshakes",
     unit: "ops/s",
+    maxP99Ratio: 1.2,
     run: async ({ start }) => {
       const flood = await start("connect", "--rate=300");
       await sleep(1000 * HANDSHAKE_SECONDS);
@@ -86,49 +92,69 @@ interface Outcome {
   readonly p99Ms: number;
 }
 
+interface Round {
+  readonly alone: readonly Outcome[];
+  readonly together: Outcome;
+}
+
 export async function measureContention(bench: Bench, tls: Certificate): Promise<Row[]> {
   const templateDir = mkdtempSync(join(tmpdir(), "quorate-bench-contention-"));
-  const alone = { stock: [] as Outcome[], quorate: [] as Outcome[] };
-  const together = {} as Record<ServerKind, Outcome>;
+  const rounds: Record<ServerKind, Round[]> = { stock: [], quorate: [] };
   try {
     await withServer(bench, "quorate", tls, templateDir, ({ load }) =>
-      load("fill", "--clients=1", `--keys=${KEYS}`, `--rounds=${ROUNDS}`, "--val-size=500"),
+      load("fill", "--clients=1", `--keys=${KEYS}`, `--rounds=${WRITES_PER_KEY}`, "--val-size=500"),
     );
-    for (const kind of KINDS) {
-      process.stderr.write(`contention, ${kind} …\n`);
-      const onCopy = async (body: (target: Target) => Promise<unknown>): Promise<void> => {
-        const dataDir = `${templateDir}-copy`;
-        cpSync(templateDir, dataDir, { recursive: true });
-        await withServer(bench, kind, tls, dataDir, body).finally(() =>
-          rmSync(dataDir, { recursive: true }),
-        );
-      };
-      await onCopy(async (target) => {
-        for (const activity of ACTIVITIES) alone[kind].push(await measure(target, [activity]));
-      });
-      await onCopy(async (target) => (together[kind] = await measure(target, ACTIVITIES)));
+    for (let round = 1; round <= bench.rounds; round++) {
+      for (const kind of KINDS) {
+        process.stderr.write(`contention, round ${round}, ${kind} …\n`);
+        rounds[kind].push(await measureRound(bench, kind, tls, templateDir));
+      }
     }
   } finally {
     rmSync(templateDir, { recursive: true });
   }
-  const row = rowsFor("Background work during 200 puts/s");
+  const rowOf = rowsFor("Background work during 200 puts/s");
+  const row = (metric: string, unit: string, read: (round: Round) => number, maxRatio?: number) =>
+    rowOf(metric, unit, (kind) => median(rounds[kind].map(read)), { maxRatio });
   return [
-    row("put p99, all four together", "ms", (kind) => together[kind].p99Ms),
-    ...ACTIVITIES.flatMap(({ name, unit = "s" }, at) => [
-      row(`put p99, only ${name}`, "ms", (kind) => alone[kind][at]!.p99Ms),
-      row(`${name}, alone`, unit, (kind) => alone[kind][at]!.results[0]!),
-      row(`${name}, together`, unit, (kind) => together[kind].results[at]!),
+    row("put p99, all four together", "ms", ({ together }) => together.p99Ms),
+    ...ACTIVITIES.flatMap(({ name, unit = "s", maxP99Ratio }, at) => [
+      row(`put p99, only ${name}`, "ms", ({ alone }) => alone[at]!.p99Ms, maxP99Ratio),
+      row(`${name}, alone`, unit, ({ alone }) => alone[at]!.results[0]!),
+      row(`${name}, together`, unit, ({ together }) => together.results[at]!),
     ]),
   ];
 }
 
-async function withServer(
+async function measureRound(
+  bench: Bench,
+  kind: ServerKind,
+  tls: Certificate,
+  templateDir: string,
+): Promise<Round> {
+  const onCopy = <Result>(body: (target: Target) => Promise<Result>): Promise<Result> => {
+    const dataDir = `${templateDir}-copy`;
+    cpSync(templateDir, dataDir, { recursive: true });
+    // Otherwise, the kernel would write the copy to the disk during the measurement.
+    execFileSync("sync");
+    return withServer(bench, kind, tls, dataDir, body).finally(() =>
+      rmSync(dataDir, { recursive: true }),
+    );
+  };
+  const alone: Outcome[] = [];
+  await onCopy(async (target) => {
+    for (const activity of ACTIVITIES) alone.push(await measure(target, [activity]));
+  });
+  return { alone, together: await onCopy((target) => measure(target, ACTIVITIES)) };
+}
+
+async function withServer<Result>(
   { binaries, tools }: Bench,
   kind: ServerKind,
   tls: Certificate,
   dataDir: string,
-  body: (target: Target) => Promise<unknown>,
-): Promise<void> {
+  body: (target: Target) => Promise<Result>,
+): Promise<Result> {
   const flags = ["--quota-backend-bytes=8589934592"];
   const server = await startServer({ kind, binaries, port: PORT, dataDir, tls, flags });
   const { endpoint } = server;
@@ -139,7 +165,7 @@ async function withServer(
   });
   try {
     await untilIdle(server);
-    await body({
+    return await body({
       client,
       load: (...args) => capture(tools.load, [...args, ...common]),
       start: (...args) => startBackgroundProcess(tools.load, [...args, ...common]),
