@@ -25,10 +25,16 @@ import {
 } from "../../src/server/backup/archive-catalog.ts";
 import { covers } from "../../src/server/backup/archive-layout.ts";
 import { stockPrograms } from "../compat/stock-etcd.ts";
-import { BARE_ENVIRONMENT, MemberProcess, OUR_ETCD } from "../support/member-process.ts";
+import {
+  BARE_ENVIRONMENT,
+  MemberProcess,
+  memberFlags,
+  OUR_ETCD,
+} from "../support/member-process.ts";
 import { freePorts } from "../support/ports.ts";
 import { ProcessCluster } from "../support/process-cluster.ts";
 import { programPath } from "../support/programs.ts";
+import { runRecoverCommand } from "../support/recover-command.ts";
 import { startS3Server } from "../support/s3-server.ts";
 import { until } from "../support/until.ts";
 
@@ -232,8 +238,38 @@ async function archiveUnderEtcdLeader(): Promise<void> {
   assert.ok(!readdirSync(root).some((name) => name.startsWith("never")));
 }
 
+/** Follows the advice of `etcdutl recover`, for a member that has lost its database and its WAL. */
+async function recoverWithBackupInS3(): Promise<void> {
+  const dataDir = join(root, "damaged");
+  const location = s3.location.replace("?", "/damaged?");
+  const ports = await freePorts();
+  const member = new MemberProcess({
+    command: [
+      OUR_ETCD,
+      ...memberFlags(dataDir, ports),
+      `--backup-dir=${location}`,
+      "--backup-continuous",
+    ],
+    endpoint: `127.0.0.1:${ports.client}`,
+    logPath: `${dataDir}.log`,
+    env,
+  });
+  await untilStatus(member.endpoint, isArchiving(1));
+  await member.client.kv.put({ key: Buffer.from("/w/1") });
+  await until(async () => /-2 /.test(await backup("list", location)), { next: () => sleep(1000) });
+  await member.kill();
+  const segments = readdirSync(`${dataDir}/member/wal`).map((name) => `wal/${name}`);
+  for (const name of ["snap/db", ...segments]) truncateSync(`${dataDir}/member/${name}`);
+  assert.match((await runRecoverCommand(dataDir)).output, /etcdutl backup restore s3:.*--snapshot/);
+  await backup("restore", location, "--output=damaged.db");
+  const { code, output } = await runRecoverCommand(dataDir, "--yes", `--snapshot=${dataDir}.db`);
+  assert.equal(code, 0, output);
+  assert.deepEqual([...(await inspectRestored(stock.etcd, "damaged")).keys], ["/w/1"]);
+}
+
 console.log(`Logs are in ${root} until the test passes.`);
 await destroyAndRestoreFromS3();
+await recoverWithBackupInS3();
 await s3.stop();
 await archiveUnderEtcdLeader();
 rmSync(root, { recursive: true });

@@ -88,7 +88,7 @@ async function trial(
   if (output.includes("pass --disable-auth")) {
     count("(root user lost)");
     ({ code, output } = await runRecoverCommand(dataDir, "--yes", "--disable-auth"));
-  } else assert.match(output, /Authentication will be on/);
+  } else assert.match(output, /Authentication stays enabled/);
   assert.equal(code, 0, output);
   const found = await serve(program);
   const verdict = /^Result: ([A-Z ]+)/m.exec(output)![1]!;

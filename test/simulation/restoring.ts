@@ -145,7 +145,10 @@ export async function runRecover(
   const random = cluster.world.random.fork("recover");
   const { dataDir, walDir } = cluster.optionsOf(at);
   const options = { dataDir, walDir, bumpRevision: 1_000_000_000, ...overrides };
-  const recovery = new Recovery({ disk, clock, random }, options);
+  const recovery = new Recovery(
+    { disk, clock, random, openLocation: () => cluster.archive.bucket },
+    options,
+  );
   const run = async (): Promise<RecoveryPlan> => {
     try {
       const plan = await toPromise(recovery.plan());

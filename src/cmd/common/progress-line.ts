@@ -26,7 +26,7 @@ export class ProgressLine {
     this.#isShown = console.isStderrTerminal;
   }
 
-  /** Shows `done` of `total`, followed by `text`. */
+  /** Shows `done` of `total`, followed by `text`. If `total` is 0, there is no bar. */
   update(done: number, total: number, text: string): void {
     const nowMs = this.#nowMs();
     this.#firstUpdate ??= { atMs: nowMs, done };
@@ -36,7 +36,8 @@ export class ProgressLine {
     const filled = Math.round(ratio * BAR_COLUMNS);
     const bar = "#".repeat(filled) + "-".repeat(BAR_COLUMNS - filled);
     const eta = this.#etaText(nowMs, done, total);
-    const line = `[${bar}] ${(ratio * 100).toFixed(0).padStart(3)}% ${text}${eta}`;
+    const percent = (ratio * 100).toFixed(0).padStart(3);
+    const line = total > 0 ? `[${bar}] ${percent}% ${text}${eta}` : text;
     this.#console.err(`${CARRIAGE_RETURN}${line.padEnd(this.#lastLineWidth)}`);
     this.#lastLineWidth = line.length;
   }

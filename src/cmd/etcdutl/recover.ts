@@ -7,11 +7,14 @@ import { silentLogger } from "../../base/log.ts";
 import { printable } from "../../base/printable.ts";
 import type { CommandBody } from "../../cli/command.ts";
 import { quote } from "../../cli/go-text.ts";
+import { directoryFiles } from "../../daemon/backup/directory-files.ts";
 import type { File } from "../../io/io.ts";
 import { NodeRandom } from "../../io/node-random.ts";
 import { toPromise } from "../../io/task.ts";
 import { PeerTls } from "../../net/peer/peer-tls.ts";
 import { PeerTransport } from "../../net/peer/transport.ts";
+import type { ArchiveSource } from "../../server/backup/archive-catalog.ts";
+import { isS3Location } from "../../server/backup/backup-store.ts";
 import {
   findObstacle,
   type ProbedMember,
@@ -29,9 +32,9 @@ import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { displayName } from "../../wire/health-report.ts";
 import { confirm } from "../common/confirm.ts";
 import { badArguments, Exit, ExitCode } from "../common/exit.ts";
-import { ProgressLine } from "../common/progress-line.ts";
 import { asOwner } from "./as-owner.ts";
 import { decompressIfNeeded } from "./decompress.ts";
+import { RecoveryProgress } from "./recovery-progress.ts";
 import { requireFlags, type UtlSession } from "./utl-session.ts";
 
 /** The value that Kubernetes recommends for a restore. It covers 11 days at 1,000 writes/s. */
@@ -103,6 +106,13 @@ async function openSnapshot({ deps }: UtlSession, path: string): Promise<File | 
   return (await decompressIfNeeded(deps.disk, path)) ?? deps.disk.open(path, { mode: "read" });
 }
 
+/** The member does not record its S3 settings, and must not choose what the operator's can read. */
+function openLocation(location: string): ArchiveSource {
+  if (isS3Location(location))
+    throw new Error("the bucket's endpoint and credentials are not known");
+  return directoryFiles(location);
+}
+
 interface CommandOptions extends RecoveryOptions {
   readonly ignoresUnknown: boolean;
   readonly isConfirmed: boolean;
@@ -110,17 +120,13 @@ interface CommandOptions extends RecoveryOptions {
 
 async function recover(session: UtlSession, options: CommandOptions): Promise<void> {
   const { console, clock, disk } = session.deps;
-  const newLine = (): ProgressLine => new ProgressLine(console, () => clock.monotonicMs());
-  let phase = { text: "", line: newLine() };
-  const endProgress = (): void => phase.line.end();
-  const onProgress = (done: number, total: number, text: string): void => {
-    if (text !== phase.text) {
-      endProgress();
-      phase = { text, line: newLine() };
-    }
-    phase.line.update(done, total, text);
-  };
-  const recovery = new Recovery({ disk, clock, random: new NodeRandom(), onProgress }, options);
+  const progress = new RecoveryProgress(session.deps);
+  const onProgress = progress.update.bind(progress);
+  const endProgress = (): void => progress.end();
+  const recovery = new Recovery(
+    { disk, clock, random: new NodeRandom(), onProgress, openLocation },
+    options,
+  );
   try {
     const plan = await toPromise(recovery.plan()).finally(endProgress);
     if (plan.isRepeat) console.err("This member has already been recovered.\n");
@@ -129,10 +135,8 @@ async function recover(session: UtlSession, options: CommandOptions): Promise<vo
       console.err(membersText(probed));
       const obstacle = findObstacle(plan, probed, options);
       if (obstacle !== undefined) throw new Exit(ExitCode.Error, obstacle);
-      console.err(reportText(plan, MAX_SHOWN_LINES));
-      if (plan.report.verdict === "inexact")
-        console.err(`The full report is in ${saveReport(session, options, plan)}.\n`);
-      console.err(planText(plan));
+      showReport(session, options, plan);
+      console.err(planText(plan, options));
       if (!options.isConfirmed) await confirm(console);
     }
     await toPromise(recovery.run()).finally(endProgress);
@@ -231,21 +235,34 @@ function reportText({ diagnosis, report, revision }: RecoveryPlan, maxLines: num
   return `${lines.map(printable).join("\n")}\n`;
 }
 
-/** Returns the path. The file is written before the confirmation, so that it can be read first. */
-function saveReport({ deps }: UtlSession, options: RecoveryOptions, plan: RecoveryPlan): string {
+/** An inexact report is also saved, before the confirmation, so that it can be read first. */
+function showReport({ deps }: UtlSession, options: RecoveryOptions, plan: RecoveryPlan): void {
+  const [shown, full] = [reportText(plan, MAX_SHOWN_LINES), reportText(plan, Infinity)];
+  deps.console.err(shown);
   const path = `${memberPaths(options).member}/recovery-report.txt`;
   deps.disk.remove(path);
+  if (plan.report.verdict !== "inexact") return;
   const file = deps.disk.open(path, { mode: "create" });
   try {
-    file.writeBlocking(Buffer.from(reportText(plan, Infinity)), 0);
+    file.writeBlocking(Buffer.from(full), 0);
     file.syncBlocking();
   } finally {
     file.close();
   }
-  return path;
+  if (shown !== full) deps.console.err(`The complete lists are in ${path}.\n`);
 }
 
-function planText(plan: RecoveryPlan): string {
+/** Says nothing about a cluster without users, such as most of those under Kubernetes. */
+function authLines(plan: RecoveryPlan, { disablesAuth }: RecoveryOptions): string[] {
+  if (plan.isAuthEnabled) return ["Authentication stays enabled."];
+  if (disablesAuth) return ["Authentication will be disabled, so every client has full access."];
+  if (!plan.hasUsers) return [];
+  return [
+    'The data has users, but authentication is disabled. If it was enabled, run "etcdctl auth enable".',
+  ];
+}
+
+function planText(plan: RecoveryPlan, options: RecoveryOptions): string {
   const { self, revision, newRevision, alarms, oldDataPath } = plan;
   const name = printable(displayName(self));
   const clusterWarnings = [
@@ -265,7 +282,8 @@ function planText(plan: RecoveryPlan): string {
       ? `  3. Raise the revision from ${revision} to ${newRevision} and compact the history, so that clients list again.`
       : `  3. Continue at revision ${revision}. Clients that have seen a later one will miss changes without an error.`,
     ...plan.doubts.map(printable),
-    `Authentication will be ${plan.isAuthEnabled ? "on" : "off"}. Leases restart with their full TTL.`,
+    ...authLines(plan, options),
+    "Leases restart with their full TTL.",
     ...alarms.map(({ alarm }) =>
       alarm === AlarmType.CORRUPT
         ? "The CORRUPT alarm stays active. This member's data may be wrong; prefer another member or a backup."

@@ -14,6 +14,11 @@ export function oldDataPath(options: DataDirOptions, term: number, lastIndex: nu
   return `${memberPaths(options).member}.before-recovery-${term}-${lastIndex}`;
 }
 
+/** Returns the directory that an interrupted `copyMemberData` leaves behind. */
+export function partialCopyPath(options: DataDirOptions): string {
+  return `${memberPaths(options).member}.before-recovery.tmp`;
+}
+
 /** Returns an upper bound of the space that `copyMemberData` needs. */
 export function memberDataBytes(disk: Disk, options: DataDirOptions): number {
   let totalBytes = 0;
@@ -35,7 +40,7 @@ export function copyMemberData(
   target: string,
   onCopied: (bytes: number) => void,
 ): void {
-  const temporary = `${memberPaths(options).member}.before-recovery.tmp`;
+  const temporary = partialCopyPath(options);
   const directories = [temporary, `${temporary}/snap`, `${temporary}/wal`];
   try {
     disk.remove(temporary);

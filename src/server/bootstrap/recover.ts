@@ -17,8 +17,10 @@
 import { countOf, listOf } from "../../base/english.ts";
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { silentLogger } from "../../base/log.ts";
-import { type File, removeQuietly } from "../../io/io.ts";
-import { finish, runInSlices, type Task } from "../../io/task.ts";
+import { shellWord } from "../../base/printable.ts";
+import type { File } from "../../io/io.ts";
+import { attempt, finish, runInSlices, type Task } from "../../io/task.ts";
+import { catchError } from "../../server/backup/backup-store.ts";
 import { Alarms } from "../../state/alarms.ts";
 import { encodeConfState, idText, type MemberRecord, Members } from "../../state/members.ts";
 import type { Backend } from "../../storage/backend.ts";
@@ -32,7 +34,7 @@ import {
 } from "../../storage/data-dir.ts";
 import { checkDiskSpace } from "../../storage/disk-space.ts";
 import { Records } from "../../storage/local-record-table.ts";
-import type { LocalRecords } from "../../storage/local-records.ts";
+import { LocalRecords } from "../../storage/local-records.ts";
 import { AuthKey, Bucket } from "../../storage/schema.ts";
 import {
   parseSnapName,
@@ -57,12 +59,14 @@ import { confChangeOf } from "../conf-change.ts";
 import { type Inspection, unlessDamaged } from "../damage/inspection.ts";
 import type { Plan } from "../damage/plan.ts";
 import { withBackend } from "../damage/rebuild.ts";
+import { addBrokenSegments, type MergedLog } from "../salvage/broken-segments.ts";
 import { commit } from "../salvage/copy-pages.ts";
+import { type BackupDeps, fetchOwnBackup, findOwnBackup } from "../salvage/own-backup.ts";
 import type { SalvageReport } from "../salvage/report.ts";
-import { currentRevision, type SalvageDeps, salvage } from "../salvage/salvage.ts";
+import { type Copy, currentRevision, salvage, verifyCopy } from "../salvage/salvage.ts";
 import { membersFromWal } from "../snapshots/logged-members.ts";
 import { diagnose } from "./diagnosis.ts";
-import { copyMemberData, memberDataBytes, oldDataPath } from "./old-data.ts";
+import { copyMemberData, memberDataBytes, oldDataPath, partialCopyPath } from "./old-data.ts";
 import { findV2Keys, V2DataError } from "./v2-data.ts";
 
 /**
@@ -97,8 +101,9 @@ export interface RecoveryPlan {
   readonly revision: number;
   readonly newRevision: number;
   readonly isAuthEnabled: boolean;
+  readonly hasUsers: boolean;
   readonly alarms: readonly AlarmMember[];
-  /** Sentences about the member's identity, and its own reasons to distrust its data. */
+  /** Sentences about the member's identity and backups, and its own reasons to distrust its data. */
   readonly doubts: readonly string[];
   readonly oldDataPath: string;
   /** True if an earlier run has passed the commit point, and the member has not run since. */
@@ -121,7 +126,7 @@ interface Findings extends Pick<RecoveryPlan, "diagnosis" | "report" | "isRepeat
 }
 
 export class Recovery {
-  readonly #deps: SalvageDeps;
+  readonly #deps: BackupDeps;
   readonly #options: RecoveryOptions;
   readonly #paths: ReturnType<typeof memberPaths>;
   /** Holds the recovered database until it is installed. */
@@ -129,10 +134,12 @@ export class Recovery {
   /** They keep the member from starting. */
   readonly #locks: File[] = [];
   #isLocked = false;
+  /** Tells the operator why the member's backups were not used, and what to do. */
+  #backupAdvice: string | undefined;
   #outcome: Outcome | undefined;
 
   /** The caller must call `close`. */
-  constructor(deps: SalvageDeps, options: RecoveryOptions) {
+  constructor(deps: BackupDeps, options: RecoveryOptions) {
     this.#deps = deps;
     this.#options = options;
     this.#paths = memberPaths(options);
@@ -144,16 +151,15 @@ export class Recovery {
   *plan(): Task<RecoveryPlan> {
     const { disk, clock, onProgress } = this.#deps;
     this.#lock();
+    this.#removeScratchFiles();
     onProgress?.(0, 0, "verifying the files");
-    const { inspection, plan: diagnosis } = yield* runInSlices(
+    const { inspection: found, plan: diagnosis } = yield* runInSlices(
       clock,
       diagnose(this.#deps, this.#options),
     );
-    const { wal, database, members } = inspection;
-    const { entries, lastIndex } = this.#readMembershipEntries(inspection);
+    const { wal, database, members } = found;
     const snapshot = wal.snapshots.at(-1);
-    const installed =
-      inspection.received ?? (database.corruption ? undefined : database.commits[0]);
+    const installed = found.received ?? (database.corruption ? undefined : database.commits[0]);
     // A single voter votes for itself as soon as it starts, and a restore records a vote too.
     const isRepeat =
       wal.isEndIntact &&
@@ -165,13 +171,31 @@ export class Recovery {
     // The only reason to recover etcd's only voter is that it does not work.
     const isUnverifiable = !database.commits[0]?.hasChecksums && hasOneVoter(members);
     makeDirectoryDurably(disk, this.#paths.snap);
-    const report = yield* salvage(this.#deps, inspection, {
-      path: this.#scratchPath,
-      lastIndex,
-      isSuspect: !isRepeat && (diagnosis.action !== "start" || isUnverifiable),
-      snapshotPath: this.#copySnapshot(),
-      disablesAuth: this.#options.disablesAuth === true,
-    });
+    const isSuspect = !isRepeat && (diagnosis.action !== "start" || isUnverifiable);
+    const log: MergedLog = isSuspect
+      ? yield* runInSlices(clock, addBrokenSegments(disk, found))
+      : { wal };
+    const inspection = { ...found, wal: log.wal };
+    const { entries, lastIndex } = this.#readMembershipEntries(inspection);
+    const supplied = isRepeat ? undefined : yield* this.#copySnapshot(inspection);
+    const backup = isSuspect ? yield* this.#fetchBackup(inspection) : undefined;
+    const copies = [backup, supplied].filter((copy) => copy !== undefined);
+    const report = yield* attempt(
+      salvage(this.#deps, inspection, {
+        path: this.#scratchPath,
+        lastIndex,
+        isSuspect,
+        copies,
+        overwritten: log.overwritten,
+        disablesAuth: this.#options.disablesAuth === true,
+      }),
+    );
+    if (report instanceof Error) {
+      if (this.#backupAdvice !== undefined) report.message += `. ${this.#backupAdvice}`;
+      throw report;
+    }
+    // The copy of the old data may need their space.
+    for (const copy of copies) disk.remove(copy.commit.path);
     const findings = { inspection, diagnosis, report, entries, isRepeat };
     this.#outcome = yield* withBackend(this.#deps, this.#scratchPath, (backend) =>
       this.#startNewCluster(backend, findings),
@@ -216,16 +240,54 @@ export class Recovery {
     return { entries, lastIndex: wal.lastIndex };
   }
 
-  #copySnapshot(): string | undefined {
+  *#copySnapshot(inspection: Inspection): Task<Copy | undefined> {
+    const { disk, clock, onProgress } = this.#deps;
     const { snapshot } = this.#options;
     if (snapshot === undefined) return undefined;
     const path = `${this.#scratchPath}-snapshot`;
-    this.#deps.disk.remove(path);
     // A plain copy of the database file has no hash at its end.
-    copyBackup(this.#deps.disk, snapshot, path, {
+    copyBackup(disk, snapshot, path, {
       skipHashCheck: snapshot.sizeBytes() % 512 === 0,
+      onCopied: (done, total) => onProgress?.(done, total, "copying the snapshot"),
     });
-    return path;
+    const commit = yield* runInSlices(clock, verifyCopy(disk, inspection, path));
+    if (typeof commit === "string") throw new Error(`the snapshot ${commit}`);
+    return { name: "the snapshot", commit, isOwn: false };
+  }
+
+  /** Even a complete WAL is no reason to skip this, because the backups may go further. */
+  *#fetchBackup(inspection: Inspection): Task<Copy | undefined> {
+    const { disk, clock } = this.#deps;
+    const backup = findOwnBackup(this.#recordsBeforeRecovery(), inspection);
+    if (backup === undefined) return undefined;
+    const { location, isProven } = backup;
+    const path = `${this.#scratchPath}-backup`;
+    const error = yield* fetchOwnBackup(this.#deps, backup, path);
+    const commit = yield* runInSlices(clock, verifyCopy(disk, inspection, path));
+    if ((error !== undefined || typeof commit === "string") && !this.#options.snapshot) {
+      this.#backupAdvice =
+        `The backups in ${location} may have more data, but could not be used: ` +
+        `${error?.message ?? `the newest one ${commit}`}. To add one, run ` +
+        `"etcdutl backup restore ${shellWord(location)} --output FILE", and pass --snapshot FILE here.`;
+    }
+    if (typeof commit !== "string")
+      return { name: `the backup in ${location}`, commit, isOwn: isProven };
+    disk.remove(path);
+    return undefined;
+  }
+
+  /** A run that stopped just before its commit point has the backup records only in its copy. */
+  #recordsBeforeRecovery(): LocalRecords {
+    const { disk } = this.#deps;
+    const records = localRecordsOf(disk, this.#options);
+    if (records.read(Records.lastBackup) !== undefined) return records;
+    const names = disk.list(this.#paths.snap);
+    const copy = names
+      .flatMap((name) => parseSnapName(name) ?? [])
+      .filter(({ index }) => names.includes(snapshotDbFileName(index)))
+      .map(({ term, index }) => oldDataPath(this.#options, term - TERM_BUMP, index - 1))
+      .find((path) => disk.exists(path));
+    return copy === undefined ? records : new LocalRecords(disk, copy);
   }
 
   /** Edits the salvaged database. */
@@ -261,13 +323,9 @@ export class Recovery {
     backend.resetApplied(index, term);
     yield* commit(backend);
 
-    const backup = localRecordsOf(disk, this.#options).read(Records.lastBackup);
-    if (report.verdict === "inexact" && backup !== undefined && !this.#options.snapshot) {
-      doubts.push(
-        `This member has backups, such as ${backup}, which may have what is missing. To use ` +
-          'them, run "etcdutl backup restore --output FILE", and pass --snapshot FILE here.',
-      );
-    }
+    if (this.#backupAdvice !== undefined) doubts.push(this.#backupAdvice);
+    let hasUsers = false;
+    backend.forEach(Bucket.authUsers, () => void (hasUsers = true));
     const alarms = new Alarms(backend);
     alarms.restore();
     const isIntact = diagnosis.action === "start" && database.commits[0]?.hasChecksums === true;
@@ -290,6 +348,7 @@ export class Recovery {
       revision,
       newRevision,
       isAuthEnabled: backend.get(Bucket.auth, AuthKey.enabled)?.[0] === 1,
+      hasUsers,
       // The recovered member disarms the alarms of the members that it has removed.
       alarms: alarms.list(AlarmType.NONE).filter(({ memberID }) => !members.isRemoved(memberID)),
       doubts: [...doubts, ...findDoubts(localRecordsOf(disk, this.#options), self.id, others)],
@@ -434,10 +493,19 @@ export class Recovery {
     }
   }
 
+  /** Includes those of a killed run, which may take the space that this one needs. */
+  #removeScratchFiles(): void {
+    const { disk } = this.#deps;
+    const { snap } = this.#paths;
+    for (const name of disk.isDirectory(snap) ? disk.list(snap) : []) {
+      if (`${snap}/${name}`.startsWith(this.#scratchPath)) disk.remove(`${snap}/${name}`);
+    }
+    disk.remove(partialCopyPath(this.#options));
+  }
+
   close(): void {
     // Without the locks, the files may be those of another recovery.
-    for (const suffix of this.#isLocked ? ["", "-snapshot"] : [])
-      removeQuietly(this.#deps.disk, this.#scratchPath + suffix);
+    if (this.#isLocked) catchError(() => this.#removeScratchFiles());
     for (const file of this.#locks) file.close();
   }
 }

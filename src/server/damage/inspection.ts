@@ -253,7 +253,11 @@ export function unlessDamaged<Result>(read: () => Result): Result | undefined {
   try {
     return read();
   } catch (error) {
-    if (error instanceof FileError || "syscall" in (error as Error)) throw error;
+    if (isIoError(error as Error)) throw error;
     return undefined;
   }
+}
+
+export function isIoError(error: Error): boolean {
+  return error instanceof FileError || "syscall" in error;
 }

@@ -202,11 +202,11 @@ function findUnusableDatabase(disk: Disk, inspection: Inspection): Damage | unde
   // Before etcd 3.5, a restore produced a database with keys but without an applied index.
   if (appliedIndex >= snapshotIndex || (appliedIndex === 0 && commits[0]?.hasKeys))
     return undefined;
-  const begins = `the log in ${paths.wal} begins after entry ${snapshotIndex}`;
+  const expected = `the log in ${paths.wal} has a snapshot at entry ${snapshotIndex}`;
   const problem = disk.exists(path)
-    ? `the database ${path} has applied entries only up to ${appliedIndex}, but ${begins}: the ` +
+    ? `the database ${path} has applied entries only up to ${appliedIndex}, but ${expected}: the ` +
       "database is older than the log"
-    : `there is no database ${path}, and ${begins}`;
+    : `there is no database ${path}, and ${expected}`;
   return { path, problem: `${problem}; ${NO_SNAPSHOT_FILE}` };
 }
 

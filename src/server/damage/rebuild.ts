@@ -34,7 +34,13 @@ import { Records } from "../../storage/local-record-table.ts";
 import { reachFrom, readEntries, termAt } from "../../storage/wal/scan.ts";
 import { type ArchiveSource, readCatalog } from "../backup/archive-catalog.ts";
 import { recoverToIndex } from "../backup/recovery.ts";
-import { applyOffline, MANUAL_COMMITS, NO_CONF_STATE, Replayer } from "../backup/replayer.ts";
+import {
+  applyOffline,
+  MANUAL_COMMITS,
+  NO_CONF_STATE,
+  type ReplayDeps,
+  Replayer,
+} from "../backup/replayer.ts";
 import {
   type Commit,
   type Inspection,
@@ -316,6 +322,20 @@ function* fetchBackup(
   base: Extract<Base, { kind: "backup" }>,
   path: string,
 ): Task {
+  const { disk } = deps;
+  yield* downloadBackup(deps, path, (replayDeps) => openBackup(replayDeps, inspection, base));
+  const [commit] = readCommits(disk, path);
+  if (commit === undefined || !belongsToLog(inspection, commit)) {
+    throw new Error(`the WAL does not continue the backup at entry ${commit?.appliedIndex}`);
+  }
+}
+
+/** Moves the database that `open` creates in a scratch directory to `path`. */
+export function* downloadBackup(
+  deps: RebuildDeps,
+  path: string,
+  open: (deps: ReplayDeps) => Promise<Replayer>,
+): Task {
   const { disk, random, openBackups } = deps;
   if (openBackups === undefined) throw new Error("no backup destination is configured");
   // A canceled download runs until its next read, so no later one may reuse the name.
@@ -340,7 +360,7 @@ function* fetchBackup(
         deps.clock.setImmediate(() => resume(result));
       openBackups()
         .then((source) => abortable(source, controller.signal))
-        .then((source) => openBackup({ ...deps, scratchDir, onProgress }, source, inspection, base))
+        .then((source) => open({ ...deps, source, scratchDir, onProgress }))
         .then((replayer) => replayer.detach())
         .then(settle, settle);
     });
@@ -349,10 +369,6 @@ function* fetchBackup(
     // This makes the download close its files, which a shutdown or a restart waits for.
     controller.abort();
     removeQuietly(disk, scratchDir);
-  }
-  const [commit] = readCommits(disk, path);
-  if (commit === undefined || !belongsToLog(inspection, commit)) {
-    throw new Error(`the WAL does not continue the backup at entry ${commit?.appliedIndex}`);
   }
 }
 
@@ -386,23 +402,22 @@ function abortable(source: ArchiveSource, signal: AbortSignal): ArchiveSource {
 }
 
 async function openBackup(
-  deps: RebuildDeps & { readonly scratchDir: string; readonly onProgress: () => void },
-  source: ArchiveSource,
+  deps: ReplayDeps,
   { wal }: Inspection,
   base: Extract<Base, { kind: "backup" }>,
 ): Promise<Replayer> {
-  const timelines = await readCatalog(source);
+  const timelines = await readCatalog(deps.source);
   const name = basename(base.path ?? "");
   const last = timelines.flatMap(({ backups }) => backups).find((backup) => backup.name === name);
   const timeline = timelines.find(({ id }) => id === base.timeline);
   // The timeline may be left over from a time when continuous backup was on.
   if (last !== undefined && (timeline === undefined || last.base === undefined)) {
-    return Replayer.open({ ...deps, source }, last);
+    return Replayer.open(deps, last);
   }
   if (timeline === undefined) throw new Error("the destination has no backup of this history");
   // The archive has to supply only what precedes the last unbroken part of the WAL.
   const run = wal.runs.find(({ firstIndex }) => reachFrom(wal, firstIndex) === wal.lastIndex);
   const full = timeline.backups.findLast(({ index }) => index <= wal.lastIndex);
   const index = Math.max(run?.firstIndex ?? wal.lastIndex, full?.index ?? 0);
-  return recoverToIndex({ ...deps, source, onBadFile() {} }, timeline, index);
+  return recoverToIndex({ ...deps, onBadFile() {} }, timeline, index);
 }

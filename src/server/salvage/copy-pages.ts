@@ -106,17 +106,25 @@ export function* contradicts(
   return balance > 0;
 }
 
-/** Gives `evidence` its anchors. Returns how many of the base's revisions no leaf spans. */
+/**
+ * Gives `evidence` its anchors. Returns how many of the base's revisions no leaf spans, and the
+ * checksum of the records in the newest root's tree.
+ */
 export function* surveyRecords(
   { scan, evidence, onProgress }: PageSources,
   base: { readonly revision: number },
-): Steps<number> {
+): Steps<{ lostRevisions: number; treeChecksum: number }> {
+  let treeChecksum = 0;
   let lostCount = 0;
   let previous = 1;
   for (const { copies, coveredUntil } of mergeLeaves(scan.leaves, (done, total) =>
     onProgress?.(done, total, "reading records"),
   )) {
-    const { main, isTombstone } = copies[0]!;
+    const { main, sub, isTombstone } = copies[0]!;
+    const bytes = copies.find(({ standing }) => standing === "current")?.bytes;
+    if (bytes)
+      treeChecksum =
+        (treeChecksum + recordChecksum(main, sub, isTombstone, bytes, 0, bytes.length)) | 0;
     lostCount += Math.max(
       0,
       Math.min(main, base.revision + 1) - Math.max(previous + 1, coveredUntil.main),
@@ -129,7 +137,7 @@ export function* surveyRecords(
     yield 1;
   }
   evidence.selectAnchors();
-  return lostCount + Math.max(0, base.revision - previous);
+  return { lostRevisions: lostCount + Math.max(0, base.revision - previous), treeChecksum };
 }
 
 interface CopyTarget {
@@ -141,6 +149,8 @@ interface CopyTarget {
 
 interface CopiedRecords {
   readonly count: number;
+  /** True if the WAL does not confirm every value. */
+  readonly hasUnlogged: boolean;
   /** Equals the database's stored checksum if exactly its records were found. */
   readonly checksum: number;
   readonly lastRevision: number;
@@ -162,6 +172,7 @@ export function* copyRecords(
   const unreachable = new RevisionSet();
   const standInLeases = new Set<bigint>();
   let [count, checksum, lastReachable] = [0, 0, 0];
+  let hasUnlogged = false;
   let previous = { main: after, sub: -1, isLastOfTxn: true };
   // The base's keys may have been deleted by tombstones that are gone.
   if (after > 1) doubts.gaps.add(after + 1, compacted);
@@ -228,6 +239,7 @@ export function* copyRecords(
     if (!isCompacted)
       checksum = (checksum + recordChecksum(main, sub, isTombstone, bytes, 0, bytes.length)) | 0;
     count++;
+    hasUnlogged ||= !isTombstone && !logged;
     yield* commitIfLarge(backend);
   }
   const loggedCompaction = evidence.compactions.at(-1) ?? 0;
@@ -239,7 +251,15 @@ export function* copyRecords(
   const lastRevision = previous.main;
   const lastWholeRevision = previous.isLastOfTxn ? lastRevision : lastRevision - 1;
   if (scan.treeRevision === undefined) doubts.gaps.add(lastWholeRevision + 1, compacted);
-  return { count, checksum, lastRevision, lastWholeRevision, unreachable, standInLeases };
+  return {
+    count,
+    hasUnlogged,
+    checksum,
+    lastRevision,
+    lastWholeRevision,
+    unreachable,
+    standInLeases,
+  };
 }
 
 /** The copies are equal, unless one of them is damaged. */

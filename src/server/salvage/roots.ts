@@ -10,6 +10,7 @@ import { BUCKET_ELEMENT, type Page, viewOf } from "../../storage/bolt/page.ts";
 import { addEntry } from "../../storage/checksum.ts";
 import {
   ALL_BUCKETS,
+  AuthKey,
   Bucket,
   type BucketName,
   MetaKey,
@@ -115,6 +116,16 @@ export function readBucket(
 
 export function valueIn({ entries }: BucketContents, key: Uint8Array): Uint8Array | undefined {
   return entries.find(([found]) => Buffer.compare(found, key) === 0)?.[1];
+}
+
+/** Returns undefined if the setting is unreadable, or has never been changed. */
+export function isAuthEnabledIn(root: Root): boolean | undefined {
+  const value = valueIn(readBucket(root, Bucket.auth), AuthKey.enabled);
+  return value && value[0] === 1;
+}
+
+export function hasStoredChecksums(root: Root): boolean {
+  return valueIn(readBucket(root, Bucket.meta), MetaKey.checksums) !== undefined;
 }
 
 /** Returns the stored checksum of the records, if the other buckets match theirs. */

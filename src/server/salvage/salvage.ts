@@ -12,22 +12,27 @@
 // leave a well-formed tree with the wrong contents. Steps 2 and 3 check it against the WAL instead.
 
 import { dirname } from "node:path/posix";
-import { CorruptionError } from "../../base/corruption-error.ts";
 import { countOf } from "../../base/english.ts";
 import type { Steps } from "../../base/job.ts";
-import type { File } from "../../io/io.ts";
-import { runInSlices, type Task } from "../../io/task.ts";
+import { latin1 } from "../../base/latin1.ts";
+import type { Disk, File } from "../../io/io.ts";
+import { attempt, runInSlices, type Task } from "../../io/task.ts";
 import { ROOT } from "../../state/auth/auth-store.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { memberPaths } from "../../storage/data-dir.ts";
-import { checkDiskSpace } from "../../storage/disk-space.ts";
+import { checkDiskSpace, DiskSpaceError } from "../../storage/disk-space.ts";
 import { Bucket, MetaKey, readRevision } from "../../storage/schema.ts";
 import type { WalEntry } from "../../storage/wal/record.ts";
 import { reachFrom, readEntries, termAt } from "../../storage/wal/scan.ts";
-import { ProtoError } from "../../wire/protobuf/reader.ts";
 import { applyOffline } from "../backup/replayer.ts";
-import { type Commit, type Inspection, readCommits, verifyCommit } from "../damage/inspection.ts";
+import {
+  type Commit,
+  type Inspection,
+  isIoError,
+  readCommits,
+  verifyCommit,
+} from "../damage/inspection.ts";
 import { findLoss } from "../damage/plan.ts";
 import {
   type Base,
@@ -37,6 +42,7 @@ import {
   rebuildDatabase,
   withBackend,
 } from "../damage/rebuild.ts";
+import { BROKEN_SUFFIX, type MergedLog } from "./broken-segments.ts";
 import {
   commit,
   commitIfLarge,
@@ -46,14 +52,28 @@ import {
   surveyRecords,
 } from "./copy-pages.ts";
 import { LenientReplay } from "./lenient-replay.ts";
-import { LogEvidence } from "./log-evidence.ts";
+import { LogEvidence, operationOf, possibleWrites, requestOf } from "./log-evidence.ts";
 import { type PageScan, scanPages } from "./page-scan.ts";
 import { Doubts, type SalvageReport } from "./report.ts";
-import { verifiedRecordsChecksum } from "./roots.ts";
+import {
+  hasStoredChecksums,
+  isAuthEnabledIn,
+  type Root,
+  verifiedRecordsChecksum,
+} from "./roots.ts";
 
 export interface SalvageDeps extends Pick<RebuildDeps, "disk" | "clock" | "random"> {
   /** `total` is 0 if it is not known. */
   readonly onProgress?: ((done: number, total: number, text: string) => void) | undefined;
+}
+
+/** Another copy of the database: the operator's snapshot, or the member's own backup. */
+export interface Copy {
+  /** What the report calls it. */
+  readonly name: string;
+  readonly commit: Commit;
+  /** True if it is known to be from this member's history. */
+  readonly isOwn: boolean;
 }
 
 interface SalvageOptions {
@@ -63,8 +83,8 @@ interface SalvageOptions {
   readonly lastIndex: number;
   /** False if nothing suggests that the disk has lost writes. */
   readonly isSuspect: boolean;
-  /** An earlier copy of the database, which the operator has supplied. */
-  readonly snapshotPath: string | undefined;
+  readonly copies: readonly Copy[];
+  readonly overwritten: MergedLog["overwritten"];
   /** Accepts a result whose users are lost. */
   readonly disablesAuth: boolean;
 }
@@ -99,6 +119,32 @@ export function currentRevision(backend: Backend): number {
   return Math.max(1, backend.lastRevision, compacted ? readRevision(compacted).main : 0);
 }
 
+/** Returns the state in a copy of the database, or a clause that says why it is unusable. */
+export function* verifyCopy(
+  disk: Disk,
+  inspection: Inspection,
+  path: string,
+): Steps<Commit | string> {
+  const [commit] = readCommits(disk, path);
+  const problem = commit ? yield* verifyCommit(disk, commit) : "it is not a database";
+  if (!commit || problem) return `is corrupted: ${problem}`;
+  const { appliedIndex = 0, term } = commit;
+  const contradictsWal = term > 0 && term !== (termAt(inspection.wal, appliedIndex) ?? term);
+  return contradictsWal || isForeign(inspection, commit)
+    ? "is not from this member's history"
+    : commit;
+}
+
+/** A member that is still catching up is not in its database yet, but its peers are. */
+function isForeign({ ids, wal, members }: Inspection, { membership }: Commit): boolean {
+  if (ids === undefined || membership === undefined || membership.members.length === 0)
+    return false;
+  const listed = [...membership.members.map(({ id }) => id), ...membership.removed];
+  const logged = wal.snapshots.flatMap(({ confState }) => confState?.voters ?? []);
+  const mayJoinLater = members.some(({ id }) => id === ids.memberId) && logged.length === 0;
+  return !mayJoinLater && ![ids.memberId, ...logged].some((id) => listed.includes(id));
+}
+
 class Salvage {
   readonly #deps: SalvageDeps;
   readonly #inspection: Inspection;
@@ -108,8 +154,10 @@ class Salvage {
   #sources: string[] = [];
   /** True while checksums cover everything in the new database. */
   #isProven = false;
-  /** True if the base is the operator's snapshot, and no checksum ties it to this history. */
-  #mayBeForeign = false;
+  /** True if the new database has values that neither a checksum nor the WAL confirms. */
+  #hasUnconfirmed = false;
+  /** The base, if it is a copy that nothing ties to this history. */
+  #doubtfulCopy: Copy | undefined;
   /** The last entry in the new database, and the last revision that kept its number. */
   #position = EMPTY;
   /** True if there may have been changes after `#position`. */
@@ -122,29 +170,40 @@ class Salvage {
   }
 
   *run(): Task<SalvageReport> {
-    const { disk, clock } = this.#deps;
+    const { disk } = this.#deps;
     const { wal } = this.#inspection;
     const { path, lastIndex, isSuspect } = this.#options;
     this.#isEndOpen =
       findLoss(disk, this.#inspection) !== undefined || wal.tornOffset !== undefined;
     disk.remove(path);
-    let base = yield* runInSlices(clock, this.#chooseBase());
-    try {
-      if (base !== undefined) yield* this.#rebuild(base);
-    } catch (error) {
-      // A database can pass its verification and still have contents that cannot be loaded.
-      if (![CorruptionError, ProtoError, SyntaxError].some((kind) => error instanceof kind))
-        throw error;
-      this.#discardBase();
-      base = undefined;
-    }
+    const base = yield* this.#rebuildFromBestBase();
     try {
       if (base === undefined || isSuspect || this.#position.index < lastIndex)
         yield* this.#usePages(base);
     } finally {
       for (const file of this.#files) file.close();
     }
+    this.#reportBrokenSegments();
     return this.#report();
+  }
+
+  #reportBrokenSegments(): void {
+    const paths = new Set(this.#inspection.wal.runs.map(({ path }) => path));
+    for (const path of paths) {
+      if (path.endsWith(BROKEN_SUFFIX)) this.#sources.push(`${path}, as a part of the WAL`);
+    }
+    const { overwritten } = this.#options;
+    if (overwritten === undefined) return;
+    this.#doubts.notes.push(
+      `An earlier startup dropped the WAL entries from ${overwritten.after + 1} to ${overwritten.last}, and continued without them.`,
+    );
+    for (const entry of readEntries(this.#deps.disk, overwritten.wal, overwritten)) {
+      const request = requestOf(entry);
+      for (const write of request ? possibleWrites(operationOf(request)) : []) {
+        const key = latin1((write.requestPut ?? write.requestDeleteRange!).key);
+        if (!this.#doubts.keys.has(key)) this.#doubts.addKey(key, "stale");
+      }
+    }
   }
 
   #report(): SalvageReport {
@@ -154,21 +213,21 @@ class Salvage {
       doubts.gaps.add(revision + 1, Infinity);
       doubts.notes.push("The last changes to users, roles, leases and members may be lost too.");
     }
-    const isProven = this.#isProven && !this.#mayBeForeign;
+    const isProven = this.#isProven && this.#doubtfulCopy === undefined;
     const verdict = doubts.hasSignOfLoss ? "inexact" : isProven ? "exact" : "unverified";
     if (verdict !== "inexact") doubts.clear();
     if (doubts.unlisted.size > 0) {
       doubts.gaps.add(2, Infinity);
       doubts.notes.push("Too many keys are in doubt to list them all.");
     }
-    if (verdict !== "exact" && !this.#isProven) {
+    if (this.#hasUnconfirmed) {
       doubts.notes.push(
-        "No checksum covers the data that is older than the WAL, so a changed byte in it would go unnoticed.",
+        "Some values have no checksum and no copy in the WAL, so a changed byte in them would go unnoticed.",
       );
     }
-    if (this.#mayBeForeign) {
+    if (this.#doubtfulCopy !== undefined) {
       doubts.notes.push(
-        "Nothing proves that the snapshot is from this cluster, and not from another with the same IDs.",
+        `Nothing proves that ${this.#doubtfulCopy.name} is from this cluster, and not from another with the same IDs.`,
       );
     }
     const { keys, gaps, notes } = doubts;
@@ -177,8 +236,21 @@ class Salvage {
 
   // Step 1
 
-  /** Returns the base from which a replay gets furthest. */
-  *#chooseBase(): Steps<LocalBase | undefined> {
+  /** Returns the base that has worked, if any. */
+  *#rebuildFromBestBase(): Task<LocalBase | undefined> {
+    for (const base of yield* runInSlices(this.#deps.clock, this.#rankBases())) {
+      // A database can pass its verification and still have contents that cannot be loaded.
+      const result = yield* attempt(this.#rebuild(base));
+      if (!(result instanceof Error)) return base;
+      // A full or failing disk is no reason to settle for a worse result.
+      if (isIoError(result) || result instanceof DiskSpaceError) throw result;
+      this.#discardBase();
+    }
+    return undefined;
+  }
+
+  /** The base from which a replay gets furthest comes first. */
+  *#rankBases(): Steps<LocalBase[]> {
     const { disk } = this.#deps;
     const { wal, database, options } = this.#inspection;
     const found = (yield* findBases(disk, this.#inspection)).filter(
@@ -191,7 +263,7 @@ class Salvage {
       !database.corruption &&
       database.path === memberPaths(options).database
     ) {
-      if (this.#isForeign(newest))
+      if (isForeign(this.#inspection, newest))
         throw new Error(
           `${database.path} and the WAL belong to different clusters; move one of them away`,
         );
@@ -200,36 +272,13 @@ class Salvage {
     const bases = found.filter(
       (base) => base.kind === "empty" || base.commit.hasChecksums || !this.#options.isSuspect,
     );
-    const { snapshotPath } = this.#options;
-    if (snapshotPath !== undefined) {
-      const [commit] = readCommits(disk, snapshotPath);
-      const problem = commit ? yield* verifyCommit(disk, commit) : "it is not a database";
-      if (!commit || problem) throw new Error(`the snapshot is corrupted: ${problem}`);
-      if (this.#isForeign(commit) || this.#contradictsWal(commit))
-        throw new Error("the snapshot is not from this member's history");
+    for (const { commit } of this.#options.copies)
       bases.push({ kind: "database", index: commit.appliedIndex ?? 0, commit });
-    }
-    return bases.sort((a, b) => reachFrom(wal, b.index) - reachFrom(wal, a.index))[0];
-  }
-
-  /** A member that is still catching up is not in its database yet, but its peers are. */
-  #isForeign({ membership }: Commit): boolean {
-    const { ids, wal } = this.#inspection;
-    if (ids === undefined || membership === undefined || membership.members.length === 0)
-      return false;
-    const listed = [...membership.members.map(({ id }) => id), ...membership.removed];
-    const logged = wal.snapshots.flatMap(({ confState }) => confState?.voters ?? []);
-    const mayJoinLater =
-      this.#inspection.members.some(({ id }) => id === ids.memberId) && logged.length === 0;
-    return !mayJoinLater && ![ids.memberId, ...logged].some((id) => listed.includes(id));
-  }
-
-  #contradictsWal({ appliedIndex = 0, term }: Commit): boolean {
-    return term > 0 && term !== (termAt(this.#inspection.wal, appliedIndex) ?? term);
+    return bases.sort((a, b) => reachFrom(wal, b.index) - reachFrom(wal, a.index));
   }
 
   *#rebuild(base: LocalBase): Task {
-    const { path, snapshotPath } = this.#options;
+    const { path, copies } = this.#options;
     const commit = base.kind === "empty" ? undefined : base.commit;
     this.#deps.onProgress?.(0, 0, "loading the database");
     const onReplayed = (index: number, last: number): void =>
@@ -244,19 +293,18 @@ class Salvage {
       path,
     });
     this.#position = isOverwritten ? { ...rebuilt, index: this.#options.lastIndex } : rebuilt;
-    this.#isEndOpen ||= isOverwritten;
+    // A base that is ahead of the WAL shows that the WAL has lost its end.
+    this.#isEndOpen ||= isOverwritten || base.index > this.#inspection.wal.lastIndex;
+    const copy = copies.find((one) => one.commit === commit);
     // A cluster that was restored or created again has the same IDs, indexes and terms.
-    this.#mayBeForeign =
-      commit !== undefined && commit.path === snapshotPath && rebuilt.checksum !== "match";
+    this.#doubtfulCopy = copy?.isOwn || rebuilt.checksum === "match" ? undefined : copy;
     this.#isProven = (commit?.hasChecksums ?? true) || rebuilt.checksum === "match";
+    this.#hasUnconfirmed = !this.#isProven;
     if (rebuilt.checksum === "mismatch") {
       this.#doubts.gaps.add(2, Infinity);
       this.#doubts.notes.push("Replaying the WAL does not reproduce the database's checksum.");
     }
-    if (commit !== undefined) {
-      const name = commit.path === snapshotPath ? "the snapshot" : commit.path;
-      this.#sources.push(`${name}, as of entry ${base.index}`);
-    }
+    if (commit) this.#sources.push(`${copy?.name ?? commit.path}, as of entry ${base.index}`);
     if (rebuilt.index > base.index) {
       const proof = rebuilt.checksum === "match" ? ", which reproduce the database's checksum" : "";
       this.#sources.push(`WAL entries ${base.index + 1} to ${rebuilt.index}${proof}`);
@@ -267,7 +315,8 @@ class Salvage {
     this.#deps.disk.remove(this.#options.path);
     this.#position = EMPTY;
     this.#sources = [];
-    this.#isProven = this.#mayBeForeign = false;
+    this.#isProven = this.#hasUnconfirmed = false;
+    this.#doubtfulCopy = undefined;
   }
 
   // Steps 2 and 3
@@ -295,10 +344,9 @@ class Salvage {
     }
   }
 
-  *#scan(path: string | undefined, isWellFormed: boolean): Task<PageScan> {
+  *#scan(path: string, isWellFormed: boolean): Task<PageScan> {
     const { disk, clock, onProgress } = this.#deps;
-    if (path === undefined || !disk.exists(path))
-      return { roots: [], leaves: [], isWellFormed, treeRevision: undefined };
+    if (!disk.exists(path)) return { roots: [], leaves: [], isWellFormed, treeRevision: undefined };
     const file = disk.open(path, { mode: "read" });
     this.#files.push(file);
     return yield* runInSlices(
@@ -316,15 +364,15 @@ class Salvage {
     }
   }
 
-  *#addPages(found: PageScan): Task {
+  *#addPages(scan: PageScan): Task {
     const { disk, clock, onProgress } = this.#deps;
     const { wal } = this.#inspection;
-    const { path, lastIndex, snapshotPath } = this.#options;
+    const { path, lastIndex, copies } = this.#options;
     if (
       this.#position === EMPTY &&
       wal.runs.length === 0 &&
-      !found.roots[0]?.index &&
-      found.leaves.every(({ page }) => page === undefined)
+      !scan.roots[0]?.index &&
+      scan.leaves.every(({ page }) => page === undefined)
     ) {
       throw new Error(
         'this member has no data left, or has never caught up with its cluster; use another member, or see "etcdctl runbook restore"',
@@ -332,23 +380,29 @@ class Salvage {
     }
     const evidence = new LogEvidence(wal);
     yield* runInSlices(clock, evidence.read(this.#entries(0, lastIndex, "reading the WAL")));
-    // A snapshot that is too old to be the base still has the records that have not changed since.
-    const older = (yield* this.#scan(snapshotPath, /* isWellFormed */ true)).leaves
-      .filter(({ standing }) => standing === "current")
-      .map((leaf) => ({ ...leaf, standing: "free" as const }));
-    const scan = { ...found, leaves: found.leaves.concat(older) };
+    // A copy that is too old to be the base still has the records that have not changed since.
+    const ownLeafCount = scan.leaves.length;
+    for (const { commit } of copies) {
+      for (const leaf of (yield* this.#scan(commit.path, /* isWellFormed */ true)).leaves) {
+        if (leaf.standing !== "current") continue;
+        leaf.standing = "free";
+        scan.leaves.push(leaf);
+      }
+    }
     const survey = surveyRecords({ scan, evidence, onProgress }, this.#position);
-    const lostRevisions = yield* runInSlices(clock, survey);
-    // Compaction has removed the tombstones that follow an old base, so the pages alone may be the
-    // smaller loss.
+    const { lostRevisions, treeChecksum } = yield* runInSlices(clock, survey);
     const [root] = scan.roots;
-    if (
-      (root?.compactRevision ?? 0) - this.#position.revision >
-      LOST_RECORD_WEIGHT * lostRevisions
-    ) {
+    const { index, revision } = this.#position;
+    if (root && root.index > index && treeChecksum === verifiedRecordsChecksum(root)) {
+      // The tree is complete, so an older state could only add doubts.
       this.#discardBase();
-      if (older.length > 0)
-        this.#sources.push("the snapshot, for records that the database has lost");
+      scan.leaves.length = ownLeafCount;
+    } else if ((root?.compactRevision ?? 0) - revision > LOST_RECORD_WEIGHT * lostRevisions) {
+      // Compaction has removed the tombstones that follow an old base, so the pages alone are the
+      // smaller loss.
+      this.#discardBase();
+      for (const { name } of copies)
+        this.#sources.push(`${name}, for records that the database has lost`);
     }
     if (this.#position === EMPTY) {
       const neededBytes = this.#files[0]?.sizeBytes() ?? 0;
@@ -373,11 +427,14 @@ class Salvage {
     if (isMatch) doubts.clear();
     if (copied.count > 0 || index > base.index) {
       this.#isProven = isMatch;
+      this.#hasUnconfirmed ||= !isMatch && copied.hasUnlogged;
       const proof = isMatch ? ", which match its checksum" : "";
       this.#sources.push(
         `${countOf(copied.count, "record")} in the pages of ${database.path}${proof}`,
       );
     }
+    // The key index needs their memory.
+    scan.leaves.length = 0;
     this.#deps.onProgress?.(0, 0, "loading the keys");
     const state = yield* loadOffline(this.#deps, backend);
     const revision = state.mvcc.currentRevision;
@@ -444,10 +501,15 @@ class Salvage {
         "The database is intact but quarantined, so it may have diverged from the other members.",
       );
     }
-    const isGarbled =
-      index > base.index && database.commits[0]?.hasChecksums === true && stored === undefined;
+    const hasChecksums = database.commits[0]?.hasChecksums ?? (root && hasStoredChecksums(root));
+    const isGarbled = index > base.index && hasChecksums === true && stored === undefined;
     if (isGarbled) doubts.notes.push("The users, roles, leases or members fail their checksum.");
-    this.#secureAuth(state, evidence.suggestsAuth && (isGarbled || !hasAuth || !isUnbroken));
+    // A root that is too damaged to supply the buckets may still be the last word on this setting.
+    const isLater = (one: Root | undefined): boolean => (one?.index ?? 0) > reachFrom(wal, index);
+    const settings = isLater(root) ? scan.roots.filter(isLater).map(isAuthEnabledIn) : [];
+    const wasEnabledLater = settings.find((one) => one !== undefined) === true;
+    const isUnreliable = isGarbled || !hasAuth || !isUnbroken;
+    this.#secureAuth(state, wasEnabledLater || (evidence.suggestsAuth && isUnreliable));
     yield* commit(backend);
   }
 
@@ -462,6 +524,8 @@ class Salvage {
     }
     if (authStore.isEnabled) return;
     authStore.enable();
-    this.#doubts.notes.push("Authentication is enabled, because requests in the WAL have used it.");
+    this.#doubts.notes.push(
+      "Authentication is enabled, because the files show that it was in use.",
+    );
   }
 }

@@ -26,7 +26,7 @@ import {
   WINDOW_BYTES,
 } from "./read-log.ts";
 import { RecordType, type WalEntry } from "./record.ts";
-import { hasWal, listSegments, type SegmentName, WalError } from "./segment.ts";
+import { listSegments, type SegmentName, WalError } from "./segment.ts";
 
 /**
  * Every startup reads this much after the end of the log, and samples the rest of the segment.
@@ -75,11 +75,17 @@ export interface WalScan {
 
 /**
  * Scans all segments without locking or changing them. The entries up to `appliedIndex` are known
- * to have been durable, so their absence is never taken for a torn write.
+ * to have been durable, so their absence is never taken for a torn write. With a `suffix`, it scans
+ * the segments that were set aside under that name instead.
  * @throws an I/O error
  */
-export function* scanWal(disk: Disk, directory: string, appliedIndex = 0): Steps<WalScan> {
-  const segments = hasWal(disk, directory) ? listSegments(disk, directory) : [];
+export function* scanWal(
+  disk: Disk,
+  directory: string,
+  appliedIndex = 0,
+  suffix = "",
+): Steps<WalScan> {
+  const segments = disk.isDirectory(directory) ? listSegments(disk, directory, suffix) : [];
   const scanner = new Scanner(appliedIndex);
   for (const segment of segments) {
     const path = `${directory}/${segment.name}`;

@@ -27,11 +27,13 @@ export function hex16(value: number): string {
   return value.toString(16).padStart(16, "0");
 }
 
-/** Returns the segments in ascending order and ignores other names. */
-export function listSegments(disk: Disk, directory: string): SegmentName[] {
+/** Returns the segments in ascending order and ignores other names. `suffix` follows ".wal". */
+export function listSegments(disk: Disk, directory: string, suffix = ""): SegmentName[] {
   const segments: SegmentName[] = [];
   for (const name of disk.list(directory)) {
-    const match = NAME.exec(name);
+    const match = name.endsWith(suffix)
+      ? NAME.exec(name.slice(0, name.length - suffix.length))
+      : null;
     if (match === null) continue;
     const [, sequence, firstIndex] = match;
     segments.push({

@@ -30,6 +30,25 @@ export const COMMAND_STEPS: readonly Step[] = [
     ],
   },
   {
+    name: "recover-memory",
+    kind: "offline",
+    actions: [
+      // An idle member takes 280 MB for the fixture, and the page scan may take a tenth more.
+      on(
+        "n4",
+        `cp -a "$dataDir" copy
+        dd if=/dev/zero of=copy/member/snap/db bs=4k count=2 conv=notrunc
+        etcdutl recover --data-dir copy --yes 2> copy/report &
+        while line=$(grep VmHWM /proc/$!/status); do peakKb=\${line//[^0-9]/}; sleep 0.1; done
+        wait $!
+        has "Result: EXACT" < copy/report
+        echo "peak: $peakKb kB" >&2
+        (( \${peakKb:?} < 308000 ))
+        rm -r copy`,
+      ),
+    ],
+  },
+  {
     name: "etcdctl-get",
     actions: [
       on(

@@ -52,6 +52,19 @@ function withDamaged(value: string, how: "bit" | "page"): Image {
   });
 }
 
+/** Returns a database that passes for etcd's, so that no checksum reveals the change. */
+function withoutChecksums(change: (db: Buffer) => void, image = intact): Buffer {
+  const db = Buffer.from(image.get("snap/db")!);
+  const { meta } = openDatabase(fileOf(db)).db.view;
+  for (const page of [0, 1]) db.set(encodeMetaPage({ ...meta, sequence: 0 }, page), page * 4096);
+  change(db);
+  return db;
+}
+
+function replaceAll(bytes: Buffer, from: string, to: string): void {
+  while (bytes.includes(from)) bytes.write(to, bytes.indexOf(from), "latin1");
+}
+
 function fileOf(bytes: Buffer) {
   const file = new MemoryDisk().open("/file", { mode: "create" });
   file.writeBlocking(bytes, 0);
@@ -98,23 +111,36 @@ test("a well-formed tree without checksums that has lost most keys is not believ
   assert.deepEqual((await recoverImage(image)).found, expected);
 });
 
+const unloadable = withoutChecksums((db) => replaceAll(db, "authRevision\0", "authRevision\xff"));
+
 test("a base that is well-formed but cannot be loaded is passed over", async () => {
-  const bytes = withDatabase((db) => {
-    const { meta } = openDatabase(fileOf(db)).db.view;
-    for (const page of [0, 1]) db.set(encodeMetaPage({ ...meta, sequence: 0 }, page), page * 4096);
-    const field = "authRevision\0";
-    while (db.includes(field)) db[db.indexOf(field) + field.length - 1] = 0xff;
-  }).get("snap/db")!;
   const image = withDatabase((db) => db.fill(0, 0, 8192));
-  assert.deepEqual((await recoverImage(image, { snapshot: fileOf(bytes) })).found, expected);
+  assert.deepEqual((await recoverImage(image, { snapshot: fileOf(unloadable) })).found, expected);
 });
 
-test("a flipped bit does not turn authentication off", async () => {
-  const image = withDatabase((bytes) => {
-    const enabled = "authEnabled\x01";
-    while (bytes.includes(enabled)) bytes.write("authEnabled\0", bytes.indexOf(enabled));
-  });
-  assert.ok((await recoverImage(image)).isAuthEnabled);
+test("if the best base cannot be loaded, the next one is used", async () => {
+  const image = new Map([...older].filter(([name]) => !name.endsWith(".wal")));
+  const { report } = await recoverImage(image, { snapshot: fileOf(unloadable) });
+  assert.match(report.sources[0]!, /snap\/db, as of entry/);
+});
+
+test("a flipped bit does not turn authentication off, even without meta pages", async () => {
+  for (const lostBytes of [0, 8192]) {
+    const image = withDatabase((db) =>
+      replaceAll(db.fill(0, 0, lostBytes), "authEnabled\x01", "authEnabled\0"),
+    );
+    assert.ok((await recoverImage(image)).isAuthEnabled);
+  }
+});
+
+test("a snapshot from before authentication was enabled does not turn it off", async () => {
+  const snapshot = withoutChecksums(
+    (db) => replaceAll(db, "authEnabled\x01", "authEnabled\0"),
+    older,
+  );
+  const image = withDatabase((db) => replaceAll(db, "members_removed", "members_removee"));
+  for (const name of segments) image.delete(name);
+  assert.ok((await recoverImage(image, { snapshot: fileOf(snapshot) })).isAuthEnabled);
 });
 
 test("without a WAL, all keys return, but the end is open", async () => {

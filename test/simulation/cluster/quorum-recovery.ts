@@ -40,7 +40,10 @@ export async function checkQuorumRecovery(cluster: SimCluster): Promise<void> {
 
   const io = machine.start();
   const { dataDir, walDir } = options;
-  const recovery = new Recovery(io, { dataDir, walDir, bumpRevision: 0 });
+  const openLocation = (): never => {
+    throw new Error("an intact member needs no backup");
+  };
+  const recovery = new Recovery({ ...io, openLocation }, { dataDir, walDir, bumpRevision: 0 });
   try {
     // The operator may have tried etcd's procedure first.
     if (random.oneIn(2))

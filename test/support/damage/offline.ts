@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { latin1 } from "../../../src/base/latin1.ts";
 import { runEtcdutl } from "../../../src/cmd/etcdutl/root.ts";
+import { directoryFiles } from "../../../src/daemon/backup/directory-files.ts";
 import { MemoryDisk } from "../../../src/io/memory-disk.ts";
 import { NodeClock } from "../../../src/io/node-clock.ts";
 import { toPromise } from "../../../src/io/task.ts";
@@ -33,12 +34,15 @@ export async function recoverImage(
   };
   writeImage(deps.disk, "/d", image);
   assert.match(await doctor(), /^\/d: (healthy|FAILED)/m);
-  const recovery = new Recovery(deps, {
-    dataDir: "/d",
-    walDir: undefined,
-    bumpRevision: 1000,
-    ...options,
-  });
+  const recovery = new Recovery(
+    { ...deps, openLocation: directoryFiles },
+    {
+      dataDir: "/d",
+      walDir: undefined,
+      bumpRevision: 1000,
+      ...options,
+    },
+  );
   const plan = await toPromise(recovery.plan());
   await toPromise(recovery.run());
   recovery.close();
@@ -81,9 +85,19 @@ export async function fuzzOnce(
   if (report.verdict === "exact")
     assert.deepEqual(writer.wrongKeys(found, revision, revision), [], "it is not exact");
   if (isCut) assert.deepEqual(writer.unreportedKeys(found, durable, report), []);
+  // Only a loss at the very end can leave no trace, so the report must be right up to its last gap.
+  const accounted = Math.min(writer.revision, report.gaps.at(-1)?.to ?? 0);
+  if (isCut && accounted > durable)
+    assert.deepEqual(writer.unreportedKeys(found, accounted, report), []);
   assert.ok(
     isAuthEnabled || (!isCut && report.verdict === "inexact"),
     "the cluster is silently open",
   );
-  return `${isCut ? "cut" : "mutated"}: ${report.verdict}`;
+  if (!isCut) return `mutated: ${report.verdict}`;
+  const isSpared = (suffix: string): boolean =>
+    [...image].every(
+      ([name, file]) => !name.endsWith(suffix) || file.equals(images.at(-1)!.get(name)!),
+    );
+  const spared = isSpared(".wal") ? "WAL" : isSpared("/db") ? "database" : "no file";
+  return `cut, ${spared} spared: ${report.verdict}`;
 }

@@ -1,0 +1,95 @@
+// Fetches the newest state in the member's own backups. Unlike a rebuild, a salvage can use a state
+// that the WAL does not continue, and one that is ahead of the WAL.
+
+import { basename, dirname } from "node:path/posix";
+import { attempt, type Task } from "../../io/task.ts";
+import { Records } from "../../storage/local-record-table.ts";
+import type { LocalRecords } from "../../storage/local-records.ts";
+import { type ArchiveSource, readCatalog, recoverableRanges } from "../backup/archive-catalog.ts";
+import { ENCRYPTED_SUFFIX } from "../backup/backup-store.ts";
+import { recoverToIndex } from "../backup/recovery.ts";
+import { type ReplayDeps, Replayer } from "../backup/replayer.ts";
+import type { Inspection } from "../damage/inspection.ts";
+import { downloadBackup, type RebuildDeps } from "../damage/rebuild.ts";
+
+export interface BackupDeps
+  extends Pick<RebuildDeps, "disk" | "clock" | "random">,
+    Pick<ReplayDeps, "onProgress"> {
+  /** Opens a member's --backup-dir. @throws Error that says why it cannot be read */
+  readonly openLocation: (location: string) => ArchiveSource;
+}
+
+export interface OwnBackup {
+  readonly location: string;
+  /** The last full backup. */
+  readonly fileName: string;
+  /** Set with continuous backup. */
+  readonly timeline: string | undefined;
+  /** False if too little of the WAL is left to prove that the local records belong to it. */
+  readonly isProven: boolean;
+}
+
+/** Returns the backup that the local records name, unless they belong to another log. */
+export function findOwnBackup(
+  records: LocalRecords,
+  { ids, wal }: Inspection,
+): OwnBackup | undefined {
+  const path = records.read(Records.lastBackup);
+  // A restored member discards the old records when it first starts, and then leaves term 1.
+  if (path === undefined || (wal.mayBeRestored && wal.hardState?.term === 1)) return undefined;
+  const isForeign = (lastIndex: number): boolean =>
+    ids !== undefined && records.isForeign(Records.lastBackup, { ...ids, lastIndex });
+  if (isForeign(Infinity)) return undefined;
+  return {
+    location: dirname(path),
+    fileName: basename(path),
+    timeline: records.read(Records.timeline),
+    isProven: ids !== undefined && !isForeign(wal.lastIndex),
+  };
+}
+
+/**
+ * Leaves a database at `path` if any backup is usable. Returns the reason if the newest state could
+ * not be fetched.
+ */
+export function* fetchOwnBackup(
+  deps: BackupDeps,
+  backup: OwnBackup,
+  path: string,
+): Task<Error | undefined> {
+  if (backup.fileName.endsWith(ENCRYPTED_SUFFIX)) return new Error("they are encrypted");
+  let firstError: Error | undefined;
+  const openBackups = async (): Promise<ArchiveSource> => deps.openLocation(backup.location);
+  const openNewest = async (replayDeps: ReplayDeps): Promise<Replayer> => {
+    const onProgress: ReplayDeps["onProgress"] = (done, total, text) => {
+      replayDeps.onProgress?.(done, total, text);
+      deps.onProgress?.(done, total, "reading the backups");
+    };
+    for (const open of await candidates({ ...replayDeps, onProgress }, backup)) {
+      try {
+        return await open();
+      } catch (error) {
+        firstError ??= error as Error;
+      }
+    }
+    throw new Error(`${backup.fileName} does not exist`);
+  };
+  const result = yield* attempt(downloadBackup({ ...deps, openBackups }, path, openNewest));
+  return firstError ?? (result instanceof Error ? result : undefined);
+}
+
+/** Returns a function for each state of this history, newest first. */
+async function candidates(deps: ReplayDeps, own: OwnBackup): Promise<(() => Promise<Replayer>)[]> {
+  const timelines = await readCatalog(deps.source);
+  const last = timelines
+    .flatMap(({ backups }) => backups)
+    .find(({ name }) => name === own.fileName);
+  const timeline = timelines.find(({ id }) => id === own.timeline);
+  // The timeline may be left over from a time when continuous backup was on.
+  if (timeline === undefined || (last !== undefined && last.base === undefined))
+    return last === undefined ? [] : [() => Replayer.open(deps, last)];
+  const ends = recoverableRanges(timeline).map(({ toIndex }) => toIndex);
+  return [...new Set([...ends, ...timeline.backups.map(({ index }) => index)])]
+    .sort((left, right) => right - left)
+    .map((index) => () => recoverToIndex({ ...deps, onBadFile() {} }, timeline, index));
+}

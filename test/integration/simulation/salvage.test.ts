@@ -1,0 +1,182 @@
+// The sources that `etcdutl recover` finds by itself, besides the database and the WAL.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import type { RecoveryPlan } from "../../../src/server/bootstrap/recover.ts";
+import { DATABASE } from "../../simulation/corruption.ts";
+import { type Image, imageOf, segmentsOf, writeImage } from "../../simulation/damage/faults.ts";
+import { CONTINUOUS_BACKUP } from "../../simulation/features/archive.ts";
+import { runRecover } from "../../simulation/restoring.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
+import { scaled } from "../../support/scale.ts";
+
+const KEYS = Array.from({ length: 60 }, (_, at) => `k${at}`);
+const valueFor = (key: string): string => `<${key}>`.padEnd(900, "x");
+const PURGED = { walSegmentBytes: 20_000, maxWals: 1, snapshotCount: 10 };
+
+/** Returns a stopped cluster, and member 1's files after the first ten writes. */
+function written(config: Partial<ConstructorParameters<typeof TestCluster>[0]> = {}) {
+  const options = { walSegmentBytes: 131_072, snapshotCount: 1000, ...config.options };
+  const cluster = new TestCluster({ size: 1, ...config, options });
+  cluster.startAll();
+  assert.ok(cluster.awaitReady());
+  const write = (keys: readonly string[]): Image => {
+    for (const key of keys) {
+      cluster.put(cluster.leader!, key, valueFor(key));
+      assert.ok(cluster.awaitResponses());
+    }
+    // The WAL is purged every 30 s.
+    cluster.world.runFor(config.archive ? 61_000 : 500);
+    return imageOf(cluster.diskOf(1));
+  };
+  // The first segment is smaller than the others, and the keys should share one.
+  while (segmentsOf(imageOf(cluster.diskOf(1))).length < 2) {
+    cluster.put(cluster.leader!, "filler", "x".repeat(10_000));
+    assert.ok(cluster.awaitResponses());
+  }
+  const early = write(KEYS.slice(0, 10));
+  write(KEYS.slice(10));
+  for (const { number } of cluster.nodes) cluster.stop(number);
+  return { cluster, early };
+}
+
+function damage(cluster: TestCluster, change: (image: Image) => unknown): void {
+  const image = imageOf(cluster.diskOf(1));
+  change(image);
+  writeImage(cluster.diskOf(1), image);
+  cluster.checks.beginHistory();
+}
+
+/** Returns the verdict, and the keys that the recovered member lacks. */
+function outcome(cluster: TestCluster, { report }: RecoveryPlan): [string, string[]] {
+  const member = cluster.start(1);
+  assert.ok(cluster.until(() => cluster.isReady(member)));
+  return [report.verdict, KEYS.filter((key) => cluster.read(member, key) !== valueFor(key))];
+}
+
+const loseDatabase = (image: Image): unknown => image.delete(DATABASE);
+
+function loseWal(image: Image): void {
+  for (const path of segmentsOf(image)) image.set(path, Buffer.alloc(0));
+}
+
+for (const isContinuous of [true, false]) {
+  const backup = { ...CONTINUOUS_BACKUP, isContinuous, intervalMs: isContinuous ? 1e7 : 20_000 };
+  const kind = isContinuous ? "continuous" : "full";
+
+  test(`a ${kind} backup replaces a lost database`, async () => {
+    const { cluster } = written({ archive: true, options: { ...PURGED, backup } });
+    damage(cluster, loseDatabase);
+    assert.deepEqual(outcome(cluster, await runRecover(cluster, 1)), ["exact", []]);
+  });
+
+  test(`a WAL that ends before the ${kind} backup does not pass for exact`, async () => {
+    const { cluster, early } = written({ archive: true, options: { backup } });
+    damage(cluster, (image) => {
+      image.get(DATABASE)!.fill(0);
+      for (const path of segmentsOf(image)) image.delete(path);
+      for (const path of segmentsOf(early)) image.set(path, early.get(path)!);
+    });
+    assert.deepEqual(outcome(cluster, await runRecover(cluster, 1)), ["inexact", []]);
+  });
+}
+
+test("an old backup does not spoil a page scan that is exact", async () => {
+  const backup = { ...CONTINUOUS_BACKUP, isContinuous: false, intervalMs: 1e7 };
+  const { cluster } = written({ archive: true, options: { ...PURGED, backup } });
+  assert.notEqual(cluster.archive.bucket.files.size, 0);
+  damage(cluster, (image) => image.get(DATABASE)!.fill(0, 0, 8192));
+  assert.deepEqual(outcome(cluster, await runRecover(cluster, 1)), ["exact", []]);
+});
+
+test("corrupted backups are reported, and do not prevent the recovery", async () => {
+  const { cluster } = written({ archive: true });
+  for (const bytes of cluster.archive.bucket.files.values()) bytes.fill(0);
+  damage(cluster, loseDatabase);
+  const { doubts, report } = await runRecover(cluster, 1);
+  assert.match(doubts.join(), /may have more data.*--snapshot FILE/);
+  assert.equal(report.verdict, "exact");
+});
+
+test("an interrupted recovery finds the backups again", async () => {
+  const { cluster } = written({ archive: true, options: PURGED });
+  damage(cluster, loseDatabase);
+  const disk = cluster.diskOf(1);
+  const damaged = disk.image();
+  for (let call = 1, isDone = false; !isDone; call += scaled(5, 1)) {
+    disk.mount(damaged.afterCrash(disk.random, ["kept"]));
+    await runRecover(cluster, 1, { onPlanned: () => disk.losePowerAt(call) }).catch((error) => {
+      if (!disk.hasLostPower) throw error;
+    });
+    isDone = !disk.hasLostPower;
+    cluster.world.machine(1n).crash();
+    assert.equal((await runRecover(cluster, 1)).report.verdict, "exact", `call ${call}`);
+  }
+});
+
+test("a full disk changes nothing, except that it frees the files of a killed run", async () => {
+  const { cluster } = written();
+  damage(cluster, (image) => image.get(DATABASE)!.fill(0, 0, 8192));
+  const disk = cluster.diskOf(1);
+  const before = imageOf(disk);
+  const leftovers = [
+    "/data/member.before-recovery.tmp",
+    "/data/member/snap/db.tmp.recover-backup.1",
+  ];
+  for (const path of leftovers) disk.makeDirectory(path);
+  disk.availableBytes = 1000;
+  await assert.rejects(runRecover(cluster, 1), /not enough disk space/);
+  assert.deepEqual([imageOf(disk), leftovers.filter((path) => disk.exists(path))], [before, []]);
+});
+
+/** Does what etcd does if it takes a hole for a torn write. */
+function truncateAndKeepCopy(image: Image, early: Image): void {
+  const path = segmentsOf(image).at(-1)!;
+  const bytes = image.get(path)!;
+  image.set(`${path}.broken`, bytes.fill(0, bytes.indexOf("<k10>"), bytes.indexOf("<k10>") + 512));
+  image.set(path, early.get(path)!);
+}
+
+test("the entries after a hole are taken from the copy of a truncated segment", async () => {
+  const { cluster, early } = written();
+  damage(cluster, (image) => {
+    truncateAndKeepCopy(image, early);
+    image.get(DATABASE)!.fill(0);
+  });
+  const plan = await runRecover(cluster, 1);
+  assert.match(plan.report.sources.join(), /\.wal\.broken/);
+  assert.deepEqual(outcome(cluster, plan), ["inexact", ["k10"]]);
+});
+
+test("entries that the member has overwritten since are reported, and not replayed", async () => {
+  const { cluster, early } = written();
+  damage(cluster, (image) => {
+    truncateAndKeepCopy(image, early);
+    image.set(DATABASE, early.get(DATABASE)!);
+  });
+  cluster.start(1);
+  assert.ok(cluster.awaitReady());
+  cluster.stop(1);
+  damage(cluster, (image) => image.get(DATABASE)!.fill(0));
+  const plan = await runRecover(cluster, 1);
+  assert.deepEqual([...plan.report.keys.keys()], KEYS.slice(11));
+  assert.deepEqual(outcome(cluster, plan), ["inexact", KEYS.slice(10)]);
+});
+
+test("segments that were set aside lead back to an empty store", async () => {
+  const { cluster } = written({ options: { ...PURGED, maxWals: 0 } });
+  damage(cluster, loseDatabase);
+  const disk = cluster.diskOf(1);
+  for (const path of segmentsOf(imageOf(disk)).slice(0, 2)) disk.rename(path, `${path}.broken`);
+  assert.deepEqual(outcome(cluster, await runRecover(cluster, 1)), ["exact", []]);
+});
+
+test("--name identifies one of several members whose WAL is lost", async () => {
+  const { cluster } = written({ size: 3 });
+  damage(cluster, loseWal);
+  for (const name of [undefined, "m4"])
+    await assert.rejects(runRecover(cluster, 1, { name }), /pass --name with m., m. or m./);
+  const plan = await runRecover(cluster, 1, { name: "m1" });
+  assert.deepEqual(plan.others.map(({ name }) => name).sort(), ["m2", "m3"]);
+  assert.deepEqual(outcome(cluster, plan), ["inexact", []]);
+});
