@@ -122,7 +122,8 @@ export class Repair {
       if (!(result instanceof Error)) return result;
       this.#fetchError = result.message;
       this.#failedFetchCount++;
-      this.#reportFailure();
+      // Without peers, the repair has failed only once the rebuild has.
+      if (this.#deps.members.all().length > 1) this.#reportFailure();
       this.#fetchFailure.notify();
     }
   }
