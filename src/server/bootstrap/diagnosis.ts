@@ -17,7 +17,7 @@ import { scanPages } from "../salvage/page-scan.ts";
 import { readBucket, valueIn, verifiedRecordsChecksum } from "../salvage/roots.ts";
 import { findV2Keys } from "./v2-data.ts";
 
-export interface Diagnosis {
+interface Diagnosis {
   readonly inspection: Inspection;
   readonly pages: PageEvidence;
   readonly plan: Plan;
