@@ -103,7 +103,7 @@ export interface RecoveryPlan {
   readonly isAuthEnabled: boolean;
   readonly hasUsers: boolean;
   readonly alarms: readonly AlarmMember[];
-  /** Sentences about the member's identity and backups, and its own reasons to distrust its data. */
+  /** Sentences about the member's identity and backups, and its reasons to distrust its data. */
   readonly doubts: readonly string[];
   readonly oldDataPath: string;
   /** True if an earlier run has passed the commit point, and the member has not run since. */

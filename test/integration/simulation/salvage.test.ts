@@ -81,11 +81,13 @@ for (const isContinuous of [true, false]) {
   });
 }
 
-test("an old backup does not spoil a page scan that is exact", async () => {
-  const backup = { ...CONTINUOUS_BACKUP, isContinuous: false, intervalMs: 1e7 };
-  const { cluster } = written({ archive: true, options: { ...PURGED, backup } });
-  assert.notEqual(cluster.archive.bucket.files.size, 0);
-  damage(cluster, (image) => image.get(DATABASE)!.fill(0, 0, 8192));
+test("a base that a hole cuts short does not spoil a page scan that is exact", async () => {
+  const { cluster } = written();
+  damage(cluster, (image) => {
+    const segment = image.get(segmentsOf(image).at(-1)!)!;
+    segment[segment.indexOf("<k10>")]! ^= 1;
+    image.get(DATABASE)!.fill(0, 0, 8192);
+  });
   assert.deepEqual(outcome(cluster, await runRecover(cluster, 1)), ["exact", []]);
 });
 
