@@ -139,7 +139,7 @@ function isRejected({ database, options, members }: Inspection): boolean {
   return isSetAside && database.corruption === undefined && members.length > 1;
 }
 
-/** Returns the old database's checksum, and the committed entry after which a replay must have it. */
+/** Returns the old database's checksum, and the committed entry at which a replay must have it. */
 export function expectedChecksum(
   disk: Disk,
   inspection: Inspection,
