@@ -77,6 +77,8 @@ export class Tree {
   #lastLeaf: Node | undefined;
   #lastParent: Node | undefined;
   #lastLeafBytes = 0;
+  /** The branches that `spillLeaves` has finished since the last change, and can skip. */
+  #spilledBranches: Set<Node> | undefined;
 
   /**
    * @param root a page ID, or the node of an inline bucket (a small bucket without its own pages)
@@ -321,7 +323,9 @@ export class Tree {
     this.#fingerPath = [];
   }
 
+  /** Returns the root, for a change to the tree. */
   #loadRoot(): Node {
+    this.#spilledBranches = undefined;
     this.root ??= readNode(this.#store, this.#rootPage);
     return this.root;
   }
@@ -343,9 +347,11 @@ export class Tree {
       node.inodes = this.#writer.spillChildren(node);
       return this.#store.nodesTouched < workEnd;
     }
-    for (const inode of node.inodes) {
-      if (inode.child === undefined || hasNoModifiedChild(inode.child)) continue;
-      if (!this.#spillLeavesUnder(inode.child, workEnd)) return false;
+    this.#spilledBranches ??= new Set();
+    for (const { child } of node.inodes) {
+      if (child === undefined || this.#spilledBranches.has(child)) continue;
+      if (!this.#spillLeavesUnder(child, workEnd)) return false;
+      this.#spilledBranches.add(child);
     }
     return true;
   }
@@ -393,6 +399,8 @@ export class Tree {
         i === first ? start : null,
         workEnd,
       );
+      // `rebalance` descends only into marked nodes.
+      node.unbalanced ||= childNode.unbalanced;
       if (next !== null) return next;
     }
     return null;
@@ -500,10 +508,6 @@ function childIndex(node: Node, bytes: Uint8Array, at: number, keySize: number):
   return index === 0 ? 0 : index - 1;
 }
 
-function hasNoModifiedChild(node: Node): boolean {
-  return node.inodes.every((inode) => inode.child === undefined);
-}
-
 // Rebalancing: merges nodes that deletions have left underfull.
 
 class Merger {
@@ -571,6 +575,11 @@ class Merger {
     for (const inode of source.inodes) target.inodes.push(inode);
     freePage(this.#store, source);
     target.unbalanced = true;
+    if (target.isLeaf) return;
+    // A branch with a single child may have had no sibling to merge with until now.
+    for (const { child } of target.inodes) {
+      if (child?.isLeaf === false && child.inodes.length < 2) child.unbalanced = true;
+    }
   }
 
   /** Merges the child with a sibling. Returns the merged node's index, or -1 if no sibling fits. */

@@ -96,6 +96,17 @@ class TestDb {
     const isLast = view === this.db.view;
     if (isLast) this.db.freelist.forEachUnused((start, count) => free.push({ start, count }));
     assert.deepEqual(checkState(this.file, view.meta, isLast ? free : undefined), []);
+    const root = isLast ? view.bucket("key")?.header.root : undefined;
+    if (root) this.#checkBranches(root);
+  }
+
+  /** bbolt panics when it rebalances a node that has no sibling, but its own check allows one. */
+  #checkBranches(id: number): void {
+    const page = this.db.cache.page(id);
+    if (page.isLeaf) return;
+    assert.ok(page.count >= 2, `branch ${id} has a single child`);
+    const children = Array.from({ length: page.count }, (_, at) => page.child(at));
+    for (const child of children) this.#checkBranches(child);
   }
 
   reopen(): void {
