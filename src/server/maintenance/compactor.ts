@@ -98,6 +98,8 @@ export class Compactor {
   #writtenAtCommitBytes = 0;
   /** `Backend.writtenBytes` when the current job began. */
   #writtenAtJobBytes = 0;
+  /** The processed fraction of the current batch (--compaction-batch-limit). */
+  #batchProgress = 0;
   #debtBytes = 0;
   /** The running totals as of which `#debtBytes` is up to date. */
   readonly #measured = { writtenBytes: 0, deletedBytes: 0 };
@@ -319,11 +321,13 @@ export class Compactor {
 
   /**
    * Pauses after a step that deleted `bytes`. `--compaction-sleep-interval` is the minimum pause
-   * per batch of records, unless the compaction is urgent. Each step gets its share of it.
+   * after each batch of records, unless the compaction is urgent.
    */
   *#pause(pace: Pace, bytes: number): Task {
     const { options, state } = this.#deps;
-    const minMs = options.compactionSleepMs * state.compaction.batchFraction;
+    this.#batchProgress += state.compaction.batchFraction;
+    const minMs = options.compactionSleepMs * Math.floor(this.#batchProgress);
+    this.#batchProgress %= 1;
     if (minMs === 0 || this.#isUrgent()) yield* pace.afterStep(bytes);
     else yield* race([pace.afterStep(bytes, minMs), this.#changed.until(this.#isUrgent)]);
   }
