@@ -32,7 +32,8 @@ interface DamagedMember {
 
 /**
  * Waits until a quorum has usable data without this member, and marks its data to be set aside.
- * @throws Error if an operator has removed the member, or the disk is full or failing
+ * @throws Error if an operator has removed the member, it has too many old copies, or the disk is
+ *   full or failing
  */
 export function* markOnceReplaceable(deps: DamagedMemberDeps, self: DamagedMember): Task {
   const { io, log, options, onWaiting } = deps;
@@ -61,7 +62,9 @@ export function* markOnceReplaceable(deps: DamagedMemberDeps, self: DamagedMembe
     }
     yield* sleep(io.clock, RETRY_MS);
   }
-  new EvictedData(io.disk, options).mark(self.memberId);
+  const data = new EvictedData(io.disk, options);
+  data.checkCopyLimit();
+  data.mark(self.memberId);
 }
 
 /**

@@ -26,7 +26,7 @@ import { decodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
 export const EVICTED_NAME: RegExp = /^member\.evicted-\d+$/;
 
 /**
- * A member that keeps losing its data needs an operator, before its copies fill the disk.
+ * A member whose files keep getting damaged needs an operator, before its copies fill the disk.
  * @fixed because the member stays down once it is reached
  */
 const MAX_COPIES = 5;
@@ -55,9 +55,23 @@ export class EvictedData {
       );
   }
 
+  #numbers(): number[] {
+    return this.list().map((path) => Number(path.split("-").at(-1)));
+  }
+
+  /** @throws Error if there are too many copies to set damaged data aside again */
+  checkCopyLimit(): void {
+    const { size } = new Set(this.#numbers());
+    if (size < MAX_COPIES) return;
+    throw new Error(
+      `this member has already set its data aside ${size} times; check its disk and its mounts, ` +
+        `and then delete ${this.list().join(", ")}`,
+    );
+  }
+
   /**
    * Durably decides that the next startup sets the data of `memberId` aside.
-   * @throws Error if the disk has no room for a second copy of the data, or has too many
+   * @throws Error if the disk has no room for a second copy of the data
    */
   mark(memberId: bigint): void {
     const { member, wal } = memberPaths(this.#options);
@@ -70,15 +84,7 @@ export class EvictedData {
           `free; free some space, or stop this member and remove ${this.#options.dataDir}`,
       );
     }
-    const numbers = this.list().map((path) => Number(path.split("-").at(-1)));
-    const { size } = new Set(numbers);
-    if (size >= MAX_COPIES) {
-      throw new Error(
-        `this member has already set its data aside ${size} times; check its disk and its mounts, ` +
-          `and then delete ${this.list().join(", ")}`,
-      );
-    }
-    const directoryName = `member.evicted-${maxOf(numbers, 0) + 1}`;
+    const directoryName = `member.evicted-${maxOf(this.#numbers(), 0) + 1}`;
     this.#records.write(Records.evicted, { memberId, directoryName });
   }
 

@@ -482,6 +482,17 @@ test("a sole member does not restart on a data directory that was emptied", () =
   assert.equal(cluster.autoJoin.rejoinCount, 0);
 });
 
+test("an evicted member rejoins however many old copies it has", () => {
+  const [cluster, , , m3] = bootstrapped(3);
+  for (const n of [1, 2, 3, 4, 5]) m3.machine.disk.makeDirectory(`/data/member.evicted-${n}`);
+  m3.machine.disk.syncDirectory("/data");
+  for (const _ of [1, 2]) {
+    toggleMounts(cluster, m3);
+    assertHeals(cluster);
+  }
+  assert.ok(m3.machine.disk.exists("/data/member.evicted-6/snap/db"));
+});
+
 test("a member rejoins even if its replacement was never added", () => {
   const [cluster, m1, m2, m3] = bootstrapped(3);
   cluster.checks.allow(Rule.NoRemoval, "the test evicts m3");
