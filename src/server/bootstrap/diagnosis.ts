@@ -11,7 +11,7 @@ import { readV2Dump } from "../../storage/snapshot/snapshots.ts";
 import type { WalEntry } from "../../storage/wal/record.ts";
 import { readEntries } from "../../storage/wal/scan.ts";
 import { decodeLegacyRequest } from "../../wire/legacy-request.ts";
-import { type Inspection, inspect } from "../damage/inspection.ts";
+import { type Inspection, inspect, lastAppliedIndex, readCommits } from "../damage/inspection.ts";
 import { type PageEvidence, type Plan, planFor } from "../damage/plan.ts";
 import { scanPages } from "../salvage/page-scan.ts";
 import { readBucket, valueIn, verifiedRecordsChecksum } from "../salvage/roots.ts";
@@ -35,6 +35,18 @@ export function* diagnose(
   const plan = yield* planFor(disk, inspection, { pages, unixMs: clock.wallMs() });
   const isReplaced = plan.action === "rebuild" || plan.action === "quarantine";
   return { inspection, pages, plan, v2Keys: isReplaced ? yield* readV2Keys(disk, inspection) : [] };
+}
+
+/**
+ * Returns the last entry that a quarantined database has applied, or 0. Startup must compare it
+ * with the WAL, because new entries would soon take the place of lost ones.
+ */
+export function* findQuarantinedIndex(disk: Disk, options: DataDirOptions): Steps<number> {
+  const commits = readCommits(disk, memberPaths(options).corrupted);
+  const index = lastAppliedIndex(commits);
+  if (commits.length === 2 && commits[0]!.appliedIndex !== undefined) return index;
+  const pages = yield* findPageEvidence(disk, yield* inspect(disk, options));
+  return Math.max(index, pages.index);
 }
 
 /** The pages of a corrupted database may be the only trace of writes that the WAL has lost. */

@@ -18,6 +18,7 @@ export function quarantineFallback(deps: MemberCore & SelfRepairDeps): RepairFal
       const index = backend.appliedIndex;
       const inspection = yield* runInSlices(clock, inspect(disk, options));
       const bases = yield* runInSlices(clock, findBases(disk, inspection));
+      // Startup has already checked `pages.index`, before the WAL could grow.
       const pages = yield* runInSlices(clock, findPageEvidence(disk, inspection));
       yield* rebuildInPlace(deps, inspection, {
         index,

@@ -61,7 +61,12 @@ import type { Plan } from "../damage/plan.ts";
 import { withBackend } from "../damage/rebuild.ts";
 import { addBrokenSegments, type MergedLog } from "../salvage/broken-segments.ts";
 import { commit } from "../salvage/copy-pages.ts";
-import { type BackupDeps, fetchOwnBackup, findOwnBackup } from "../salvage/own-backup.ts";
+import {
+  type BackupDeps,
+  fetchOwnBackup,
+  findOwnBackup,
+  mayLackBackedUpEntries,
+} from "../salvage/own-backup.ts";
 import type { SalvageReport } from "../salvage/report.ts";
 import { type Copy, currentRevision, salvage, verifyCopy } from "../salvage/salvage.ts";
 import { membersFromWal } from "../snapshots/logged-members.ts";
@@ -125,6 +130,11 @@ interface Findings extends Pick<RecoveryPlan, "diagnosis" | "report" | "isRepeat
   readonly entries: readonly WalEntry[];
 }
 
+interface FetchedBackup extends Copy {
+  /** False if a later state could not be read. */
+  readonly isNewest: boolean;
+}
+
 export class Recovery {
   readonly #deps: BackupDeps;
   readonly #options: RecoveryOptions;
@@ -178,7 +188,8 @@ export class Recovery {
     const inspection = { ...found, wal: log.wal };
     const { entries, lastIndex } = this.#readMembershipEntries(inspection);
     const supplied = isRepeat ? undefined : yield* this.#copySnapshot(inspection);
-    const backup = isSuspect ? yield* this.#fetchBackup(inspection) : undefined;
+    const records = this.#recordsBeforeRecovery();
+    const backup = isSuspect ? yield* this.#fetchBackup(records, inspection) : undefined;
     const copies = [backup, supplied].filter((copy) => copy !== undefined);
     const report = yield* attempt(
       salvage(this.#deps, inspection, {
@@ -186,6 +197,8 @@ export class Recovery {
         lastIndex,
         isSuspect,
         copies,
+        mayLackBackedUpEntries:
+          isSuspect && mayLackBackedUpEntries(records, inspection, backup?.isNewest === true),
         overwritten: log.overwritten,
         disablesAuth: this.#options.disablesAuth === true,
       }),
@@ -256,9 +269,9 @@ export class Recovery {
   }
 
   /** Even a complete WAL is no reason to skip this, because the backups may go further. */
-  *#fetchBackup(inspection: Inspection): Task<Copy | undefined> {
+  *#fetchBackup(records: LocalRecords, inspection: Inspection): Task<FetchedBackup | undefined> {
     const { disk, clock } = this.#deps;
-    const backup = findOwnBackup(this.#recordsBeforeRecovery(), inspection);
+    const backup = findOwnBackup(records, inspection);
     if (backup === undefined) return undefined;
     const { location, isProven } = backup;
     const path = `${this.#scratchPath}-backup`;
@@ -271,7 +284,7 @@ export class Recovery {
         `"etcdutl backup restore ${shellWord(location)} --output FILE", and pass --snapshot FILE here.`;
     }
     if (typeof commit !== "string")
-      return { name: `the backup in ${location}`, commit, isOwn: isProven };
+      return { name: `the backup in ${location}`, commit, isOwn: isProven, isNewest: !error };
     disk.remove(path);
     return undefined;
   }
@@ -464,7 +477,8 @@ export class Recovery {
     // This also syncs the directory.
     yield* finish((done) => writeSnapshot(disk, snap, snapshot, membership, done));
     // As after --force-new-cluster, backups need a new timeline, and an eviction is void.
-    for (const record of [Records.timeline, Records.lastBackup]) records.remove(record);
+    // `lastBackup` goes first, because its absence makes a repeated run read both from the copy.
+    for (const record of [Records.lastBackup, Records.timeline]) records.remove(record);
     new EvictedData(disk, this.#options).unmark();
     const metadata = encodeMetadata({ nodeID: memberId, clusterID: clusterId });
     const hardState = { term, vote: 0n, commit: index };

@@ -11,6 +11,7 @@ import type { Steps } from "../../base/job.ts";
 import { silentLogger } from "../../base/log.ts";
 import { offAbort, onAbort } from "../../base/on-abort.ts";
 import { type Clock, type Disk, type Random, removeQuietly } from "../../io/io.ts";
+import { SLICE_MS } from "../../io/job-queue.ts";
 import { randomHashKey } from "../../io/node-random.ts";
 import {
   finish,
@@ -32,7 +33,12 @@ import { localRecordsOf, memberPaths } from "../../storage/data-dir.ts";
 import { checkDiskSpace, WAL_RESERVE_BYTES } from "../../storage/disk-space.ts";
 import { Records } from "../../storage/local-record-table.ts";
 import { reachFrom, readEntries, termAt } from "../../storage/wal/scan.ts";
-import { type ArchiveSource, readCatalog } from "../backup/archive-catalog.ts";
+import {
+  type ArchiveSource,
+  type FullBackup,
+  readCatalog,
+  type Timeline,
+} from "../backup/archive-catalog.ts";
 import { recoverToIndex } from "../backup/recovery.ts";
 import {
   applyOffline,
@@ -52,8 +58,6 @@ import {
 } from "./inspection.ts";
 
 const COPY_BYTES = 1024 * 1024;
-/** A quarantined member votes while it rebuilds, so the replay yields this often. */
-const SLICE_MS = 4;
 /**
  * A fetch of a backup is abandoned after this long without progress.
  * @fixed because the load of a large backup's key index reports none
@@ -97,6 +101,8 @@ interface Rebuilt {
   readonly revision: number;
   /** The outcome of the comparison with `expectedChecksum`. */
   readonly checksum: "match" | "mismatch" | "unknown";
+  /** The entry at which that comparison was made, or 0. */
+  readonly comparedIndex: number;
 }
 
 export function describeBase({ kind }: Base): string {
@@ -198,7 +204,7 @@ export function* rebuildDatabase(
   if (base.kind === "backup") yield* fetchBackup(deps, inspection, base, path);
   else if (base.kind !== "empty") yield* copyCommit(disk, base.commit, path);
   return yield* withBackend(deps, path, (backend) =>
-    replay(deps, inspection, { backend, path, lastIndex }),
+    replay(deps, inspection, { base, backend, path, lastIndex }),
   );
 }
 
@@ -248,7 +254,12 @@ export function* loadOffline(
 function* replay(
   deps: RebuildDeps,
   inspection: Inspection,
-  { backend, path, lastIndex }: { backend: Backend; path: string; lastIndex: number },
+  {
+    base,
+    backend,
+    path,
+    lastIndex,
+  }: { base: Base; backend: Backend; path: string; lastIndex: number },
 ): Task<Rebuilt> {
   const { disk, clock, onReplayed } = deps;
   const state = yield* loadOffline(deps, backend);
@@ -261,7 +272,10 @@ function* replay(
     const [current] = readCommits(disk, path);
     return current && reproducibleChecksum(disk, current);
   };
-  let replayed = after === expected?.index ? currentChecksum() : undefined;
+  // Comparing a commit with its own copy would prove nothing.
+  const isOwnChecksum = "commit" in base && base.commit === expected?.commit;
+  let replayed = after === expected?.index && !isOwnChecksum ? currentChecksum() : undefined;
+  // A quarantined member votes while it rebuilds, so the replay must yield.
   let pauseAtMs = clock.monotonicMs() + SLICE_MS;
   for (const entry of readEntries(disk, wal, { after, last })) {
     if (entry.term < backend.term) throw new Error(`entry ${entry.index} is of another history`);
@@ -283,12 +297,13 @@ function* replay(
   const problem = result ? yield* runInSlices(clock, verifyCommit(disk, result)) : "it is empty";
   if (problem !== undefined) throw new Error(`the rebuilt database is corrupted: ${problem}`);
   const position = { index: backend.appliedIndex, revision: state.mvcc.currentRevision };
-  if (expected === undefined || replayed === undefined) return { ...position, checksum: "unknown" };
+  if (expected === undefined || replayed === undefined)
+    return { ...position, checksum: "unknown", comparedIndex: 0 };
   // If the stored checksum is what is damaged, the old records still add up to the right one.
   const matches =
     replayed === expected.checksum ||
     replayed === (yield* runInSlices(clock, readAllPages(disk, expected.commit))).checksum;
-  return { ...position, checksum: matches ? "match" : "mismatch" };
+  return { ...position, checksum: matches ? "match" : "mismatch", comparedIndex: expected.index };
 }
 
 /** Copies a database file, and points both meta pages of the copy at one commit. */
@@ -401,20 +416,37 @@ function abortable(source: ArchiveSource, signal: AbortSignal): ArchiveSource {
   };
 }
 
+type OwnBackups =
+  | { readonly kind: "full"; readonly backup: FullBackup }
+  | { readonly kind: "continuous"; readonly timeline: Timeline };
+
+/**
+ * Looks up the last full backup and the timeline that the local records name.
+ * @throws Error if the destination has neither, or cannot be listed
+ */
+export async function selectOwnBackups(
+  source: ArchiveSource,
+  fileName: string,
+  timelineId: string | undefined,
+): Promise<OwnBackups> {
+  const timelines = await readCatalog(source);
+  const backup = timelines.flatMap(({ backups }) => backups).find(({ name }) => name === fileName);
+  const timeline = timelines.find(({ id }) => id === timelineId);
+  // The timeline may be left over from a time when continuous backup was on.
+  if (backup !== undefined && (timeline === undefined || backup.base === undefined))
+    return { kind: "full", backup };
+  if (timeline === undefined) throw new Error("the destination has no backup of this history");
+  return { kind: "continuous", timeline };
+}
+
 async function openBackup(
   deps: ReplayDeps,
   { wal }: Inspection,
   base: Extract<Base, { kind: "backup" }>,
 ): Promise<Replayer> {
-  const timelines = await readCatalog(deps.source);
-  const name = basename(base.path ?? "");
-  const last = timelines.flatMap(({ backups }) => backups).find((backup) => backup.name === name);
-  const timeline = timelines.find(({ id }) => id === base.timeline);
-  // The timeline may be left over from a time when continuous backup was on.
-  if (last !== undefined && (timeline === undefined || last.base === undefined)) {
-    return Replayer.open(deps, last);
-  }
-  if (timeline === undefined) throw new Error("the destination has no backup of this history");
+  const own = await selectOwnBackups(deps.source, basename(base.path ?? ""), base.timeline);
+  if (own.kind === "full") return Replayer.open(deps, own.backup);
+  const { timeline } = own;
   // The archive has to supply only what precedes the last unbroken part of the WAL.
   const run = wal.runs.find(({ firstIndex }) => reachFrom(wal, firstIndex) === wal.lastIndex);
   const full = timeline.backups.findLast(({ index }) => index <= wal.lastIndex);

@@ -2,15 +2,16 @@
 // that the WAL does not continue, and one that is ahead of the WAL.
 
 import { basename, dirname } from "node:path/posix";
+import { maxOf } from "../../base/lists.ts";
 import { attempt, type Task } from "../../io/task.ts";
-import { Records } from "../../storage/local-record-table.ts";
+import { type LocalRecord, Records } from "../../storage/local-record-table.ts";
 import type { LocalRecords } from "../../storage/local-records.ts";
-import { type ArchiveSource, readCatalog, recoverableRanges } from "../backup/archive-catalog.ts";
+import { type ArchiveSource, recoverableRanges } from "../backup/archive-catalog.ts";
 import { ENCRYPTED_SUFFIX } from "../backup/backup-store.ts";
 import { recoverToIndex } from "../backup/recovery.ts";
 import { type ReplayDeps, Replayer } from "../backup/replayer.ts";
 import type { Inspection } from "../damage/inspection.ts";
-import { downloadBackup, type RebuildDeps } from "../damage/rebuild.ts";
+import { downloadBackup, type RebuildDeps, selectOwnBackups } from "../damage/rebuild.ts";
 
 export interface BackupDeps
   extends Pick<RebuildDeps, "disk" | "clock" | "random">,
@@ -29,23 +30,46 @@ export interface OwnBackup {
   readonly isProven: boolean;
 }
 
+/** Unlike `readOwnRecord`, this accepts a record that was written after the WAL's last entry. */
+function readRecord(
+  records: LocalRecords,
+  { ids, wal }: Inspection,
+  record: LocalRecord<string>,
+): { readonly value: string; readonly isAheadOfWal: boolean } | undefined {
+  const value = records.read(record);
+  // A restored member discards the old records when it first starts, and then leaves term 1.
+  if (value === undefined || (wal.mayBeRestored && wal.hardState?.term === 1)) return undefined;
+  const isForeign = (lastIndex: number): boolean =>
+    ids !== undefined && records.isForeign(record, { ...ids, lastIndex });
+  return isForeign(Infinity) ? undefined : { value, isAheadOfWal: isForeign(wal.lastIndex) };
+}
+
 /** Returns the backup that the local records name, unless they belong to another log. */
 export function findOwnBackup(
   records: LocalRecords,
-  { ids, wal }: Inspection,
+  inspection: Inspection,
 ): OwnBackup | undefined {
-  const path = records.read(Records.lastBackup);
-  // A restored member discards the old records when it first starts, and then leaves term 1.
-  if (path === undefined || (wal.mayBeRestored && wal.hardState?.term === 1)) return undefined;
-  const isForeign = (lastIndex: number): boolean =>
-    ids !== undefined && records.isForeign(Records.lastBackup, { ...ids, lastIndex });
-  if (isForeign(Infinity)) return undefined;
+  const last = readRecord(records, inspection, Records.lastBackup);
+  if (last === undefined) return undefined;
   return {
-    location: dirname(path),
-    fileName: basename(path),
+    location: dirname(last.value),
+    fileName: basename(last.value),
     timeline: records.read(Records.timeline),
-    isProven: ids !== undefined && !isForeign(wal.lastIndex),
+    isProven: inspection.ids !== undefined && !last.isAheadOfWal,
   };
+}
+
+/**
+ * A WAL can lose its end without a trace, except in a backup record's stamp or in the continuous
+ * backup. Reports whether a stamp shows such a loss, or an unread continuous backup could.
+ */
+export function mayLackBackedUpEntries(
+  records: LocalRecords,
+  inspection: Inspection,
+  hasNewestBackup: boolean,
+): boolean {
+  if (readRecord(records, inspection, Records.lastBackup)?.isAheadOfWal) return true;
+  return !hasNewestBackup && readRecord(records, inspection, Records.timeline) !== undefined;
 }
 
 /**
@@ -80,15 +104,16 @@ export function* fetchOwnBackup(
 
 /** Returns a function for each state of this history, newest first. */
 async function candidates(deps: ReplayDeps, own: OwnBackup): Promise<(() => Promise<Replayer>)[]> {
-  const timelines = await readCatalog(deps.source);
-  const last = timelines
-    .flatMap(({ backups }) => backups)
-    .find(({ name }) => name === own.fileName);
-  const timeline = timelines.find(({ id }) => id === own.timeline);
-  // The timeline may be left over from a time when continuous backup was on.
-  if (timeline === undefined || (last !== undefined && last.base === undefined))
-    return last === undefined ? [] : [() => Replayer.open(deps, last)];
+  const found = await selectOwnBackups(deps.source, own.fileName, own.timeline);
+  if (found.kind === "full") return [() => Replayer.open(deps, found.backup)];
+  const { timeline } = found;
   const ends = recoverableRanges(timeline).map(({ toIndex }) => toIndex);
+  // Entries after a missing segment cannot be replayed, and the failed attempt reports that.
+  const archivedIndex = maxOf(
+    timeline.runs.map(({ toIndex }) => toIndex),
+    0,
+  );
+  if (archivedIndex > maxOf(ends, 0)) ends.push(archivedIndex);
   return [...new Set([...ends, ...timeline.backups.map(({ index }) => index)])]
     .sort((left, right) => right - left)
     .map((index) => () => recoverToIndex({ ...deps, onBadFile() {} }, timeline, index));

@@ -84,6 +84,8 @@ interface SalvageOptions {
   /** False if nothing suggests that the disk has lost writes. */
   readonly isSuspect: boolean;
   readonly copies: readonly Copy[];
+  /** True if the member's backups may have entries that neither the WAL nor `copies` have. */
+  readonly mayLackBackedUpEntries: boolean;
   readonly overwritten: MergedLog["overwritten"];
   /** Accepts a result whose users are lost. */
   readonly disablesAuth: boolean;
@@ -158,6 +160,8 @@ class Salvage {
   #hasUnconfirmed = false;
   /** The base, if it is a copy that nothing ties to this history. */
   #doubtfulCopy: Copy | undefined;
+  /** A note on how the WAL and the database disagree. Neither one's checksums can settle that. */
+  #contradiction: string | undefined;
   /** The last entry in the new database, and the last revision that kept its number. */
   #position = EMPTY;
   /** True if there may have been changes after `#position`. */
@@ -174,7 +178,9 @@ class Salvage {
     const { wal } = this.#inspection;
     const { path, lastIndex, isSuspect } = this.#options;
     this.#isEndOpen =
-      findLoss(disk, this.#inspection) !== undefined || wal.tornOffset !== undefined;
+      this.#options.mayLackBackedUpEntries ||
+      findLoss(disk, this.#inspection) !== undefined ||
+      wal.tornOffset !== undefined;
     disk.remove(path);
     const base = yield* this.#rebuildFromBestBase();
     try {
@@ -197,6 +203,11 @@ class Salvage {
     this.#doubts.notes.push(
       `An earlier startup dropped the WAL entries from ${overwritten.after + 1} to ${overwritten.last}, and continued without them.`,
     );
+    // Range deletes, lease revocations and unreadable entries do not name their keys, so a gap has
+    // to cover them. Each entry since the first dropped one has created at most one revision.
+    const { index, revision } = this.#position;
+    const lastShared = this.#isEndOpen ? 1 : revision - Math.max(0, index - overwritten.after);
+    this.#doubts.gaps.add(Math.max(2, lastShared + 1), Infinity);
     for (const entry of readEntries(this.#deps.disk, overwritten.wal, overwritten)) {
       const request = requestOf(entry);
       for (const write of request ? possibleWrites(operationOf(request)) : []) {
@@ -209,6 +220,10 @@ class Salvage {
   #report(): SalvageReport {
     const doubts = this.#doubts;
     const { index, revision } = this.#position;
+    if (this.#contradiction !== undefined) {
+      doubts.gaps.add(2, Infinity);
+      doubts.notes.push(this.#contradiction);
+    }
     if (this.#isEndOpen) {
       doubts.gaps.add(revision + 1, Infinity);
       doubts.notes.push("The last changes to users, roles, leases and members may be lost too.");
@@ -298,15 +313,15 @@ class Salvage {
     const copy = copies.find((one) => one.commit === commit);
     // A cluster that was restored or created again has the same IDs, indexes and terms.
     this.#doubtfulCopy = copy?.isOwn || rebuilt.checksum === "match" ? undefined : copy;
-    this.#isProven = (commit?.hasChecksums ?? true) || rebuilt.checksum === "match";
-    this.#hasUnconfirmed = !this.#isProven;
-    if (rebuilt.checksum === "mismatch") {
-      this.#doubts.gaps.add(2, Infinity);
-      this.#doubts.notes.push("Replaying the WAL does not reproduce the database's checksum.");
-    }
+    // A match covers the keys and values, but not the users, roles and leases.
+    this.#isProven = commit?.hasChecksums ?? true;
+    this.#hasUnconfirmed = !this.#isProven && rebuilt.checksum !== "match";
+    if (rebuilt.checksum === "mismatch")
+      this.#contradiction = "Replaying the WAL does not reproduce the database's checksum.";
     if (commit) this.#sources.push(`${copy?.name ?? commit.path}, as of entry ${base.index}`);
     if (rebuilt.index > base.index) {
-      const proof = rebuilt.checksum === "match" ? ", which reproduce the database's checksum" : "";
+      const isReproduced = rebuilt.checksum === "match" && rebuilt.comparedIndex > base.index;
+      const proof = isReproduced ? ", which reproduce the database's checksum" : "";
       this.#sources.push(`WAL entries ${base.index + 1} to ${rebuilt.index}${proof}`);
     }
   }
@@ -332,7 +347,7 @@ class Salvage {
     const isQuarantined = database.path === memberPaths(options).corrupted;
     if (isFromElsewhere && !isQuarantined && (yield* withBackend(this.#deps, path, compare))) {
       this.#discardBase();
-      this.#doubts.notes.push("The WAL leads to other data than the database, which is preferred.");
+      this.#contradiction = "The WAL leads to other data than the database, which is preferred.";
     }
     const { index, revision } = this.#position;
     const hasMore =
@@ -467,7 +482,7 @@ class Salvage {
       isMatch ? [] : this.#entries(base.index, index, "checking against the WAL"),
     );
     const isUnbroken = reachFrom(wal, index) >= lastIndex;
-    const isIntact = isAligned && !doubts.hasSignOfLoss;
+    const isIntact = isAligned && !doubts.hasSignOfLoss && this.#contradiction === undefined;
     const rest = this.#entries(index, lastIndex, "replaying the WAL");
     if (isIntact && isUnbroken) {
       backend.resetApplied(index, /* term */ 0);

@@ -462,6 +462,19 @@ test("pages reveal lost entries to startup, doctor and recover after the WAL was
   assert.equal((await runRecover(cluster, 1)).diagnosis.action, "replace");
 });
 
+test("the pages of a quarantined database reveal lost entries that created no revision", async () => {
+  const outage = new Outage({ size: 1, options: { snapshotCount: 1000 } });
+  const { cluster } = outage;
+  outage.early = imageOf(cluster.diskOf(1));
+  await outage.start();
+  cluster.grant(cluster.member(1), 7n, 1000);
+  assert.ok(cluster.awaitResponses());
+  cluster.stop(1);
+  revertWal(outage, (image) => image.get(DATABASE)!.fill(0, 0, 8192));
+  cluster.diskOf(1).rename(DATABASE, `${DATABASE}.corrupted`);
+  assert.match(await outage.start(), /has applied entry.*etcdutl recover/);
+});
+
 for (const hasLoss of [true, false]) {
   test(`pages show whether a restored member has lost entries (${hasLoss})`, async () => {
     const outage = new Outage({ size: 3 }, (cluster) => {

@@ -2,7 +2,9 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { MemoryDisk } from "../../../src/io/memory-disk.ts";
 import type { RecoveryPlan } from "../../../src/server/bootstrap/recover.ts";
+import { encodeMetaPage, readValidMetas } from "../../../src/storage/bolt/meta.ts";
 import { DATABASE } from "../../simulation/corruption.ts";
 import { type Image, imageOf, segmentsOf, writeImage } from "../../simulation/damage/faults.ts";
 import { CONTINUOUS_BACKUP } from "../../simulation/features/archive.ts";
@@ -15,7 +17,10 @@ const valueFor = (key: string): string => `<${key}>`.padEnd(900, "x");
 const PURGED = { walSegmentBytes: 20_000, maxWals: 1, snapshotCount: 10 };
 
 /** Returns a stopped cluster, and member 1's files after the first ten writes. */
-function written(config: Partial<ConstructorParameters<typeof TestCluster>[0]> = {}) {
+function written(
+  config: Partial<ConstructorParameters<typeof TestCluster>[0]> = {},
+  allKeys = KEYS,
+) {
   const options = { walSegmentBytes: 131_072, snapshotCount: 1000, ...config.options };
   const cluster = new TestCluster({ size: 1, ...config, options });
   cluster.startAll();
@@ -34,8 +39,8 @@ function written(config: Partial<ConstructorParameters<typeof TestCluster>[0]> =
     cluster.put(cluster.leader!, "filler", "x".repeat(10_000));
     assert.ok(cluster.awaitResponses());
   }
-  const early = write(KEYS.slice(0, 10));
-  write(KEYS.slice(10));
+  const early = write(allKeys.slice(0, 10));
+  write(allKeys.slice(10));
   for (const { number } of cluster.nodes) cluster.stop(number);
   return { cluster, early };
 }
@@ -60,6 +65,11 @@ function loseWal(image: Image): void {
   for (const path of segmentsOf(image)) image.set(path, Buffer.alloc(0));
 }
 
+function replaceWal(image: Image, source: Image): void {
+  for (const path of segmentsOf(image)) image.delete(path);
+  for (const path of segmentsOf(source)) image.set(path, source.get(path)!);
+}
+
 for (const isContinuous of [true, false]) {
   const backup = { ...CONTINUOUS_BACKUP, isContinuous, intervalMs: isContinuous ? 1e7 : 20_000 };
   const kind = isContinuous ? "continuous" : "full";
@@ -70,16 +80,61 @@ for (const isContinuous of [true, false]) {
     assert.deepEqual(outcome(cluster, await runRecover(cluster, 1)), ["exact", []]);
   });
 
+  test(`an unreachable ${kind} backup does not hide that the WAL has lost its end`, async () => {
+    const { cluster, early } = written({ archive: true, options: { backup } });
+    damage(cluster, (image) => {
+      image.get(DATABASE)!.fill(0);
+      replaceWal(image, early);
+    });
+    cluster.archive.bucket.list = () => Promise.reject(new Error("no credentials"));
+    const { report, revision } = await runRecover(cluster, 1);
+    assert.equal(report.verdict, "inexact");
+    assert.deepEqual(report.gaps, [{ from: revision + 1, to: Infinity }]);
+  });
+
+  test(`a corrupted ${kind} backup is reported, and does not prevent the recovery`, async () => {
+    const { cluster } = written({ archive: true, options: { backup } });
+    for (const bytes of cluster.archive.bucket.files.values()) bytes.fill(0);
+    damage(cluster, loseDatabase);
+    const { doubts, report } = await runRecover(cluster, 1);
+    assert.match(doubts.join(), /may have more data.*--snapshot FILE/);
+    assert.equal(report.verdict, isContinuous ? "inexact" : "exact");
+  });
+
   test(`a WAL that ends before the ${kind} backup does not pass for exact`, async () => {
     const { cluster, early } = written({ archive: true, options: { backup } });
     damage(cluster, (image) => {
       image.get(DATABASE)!.fill(0);
-      for (const path of segmentsOf(image)) image.delete(path);
-      for (const path of segmentsOf(early)) image.set(path, early.get(path)!);
+      replaceWal(image, early);
     });
     assert.deepEqual(outcome(cluster, await runRecover(cluster, 1)), ["inexact", []]);
   });
 }
+
+test("archived entries after a missing segment show that the WAL has lost its end", async () => {
+  const { cluster } = written({ archive: true });
+  const { files } = cluster.archive.bucket;
+  const member = cluster.start(1);
+  assert.ok(cluster.awaitReady());
+  /** Returns the new files in the bucket. */
+  const archive = (key: string): string[] => {
+    const before = new Set(files.keys());
+    cluster.put(member, key, "");
+    cluster.world.runFor(61_000);
+    return [...files.keys()].filter((path) => !before.has(path));
+  };
+  archive("kept");
+  const early = imageOf(cluster.diskOf(1));
+  const missing = archive("missing");
+  assert.match(archive("stranded").join(), /^[^,]*\.seg$/);
+  cluster.stop(1);
+  for (const path of missing) files.delete(path);
+  damage(cluster, (image) => {
+    image.get(DATABASE)!.fill(0);
+    replaceWal(image, early);
+  });
+  assert.deepEqual(outcome(cluster, await runRecover(cluster, 1)), ["inexact", []]);
+});
 
 test("a base that a hole cuts short does not spoil a page scan that is exact", async () => {
   const { cluster } = written();
@@ -91,13 +146,44 @@ test("a base that a hole cuts short does not spoil a page scan that is exact", a
   assert.deepEqual(outcome(cluster, await runRecover(cluster, 1)), ["exact", []]);
 });
 
-test("corrupted backups are reported, and do not prevent the recovery", async () => {
-  const { cluster } = written({ archive: true });
-  for (const bytes of cluster.archive.bucket.files.values()) bytes.fill(0);
-  damage(cluster, loseDatabase);
-  const { doubts, report } = await runRecover(cluster, 1);
-  assert.match(doubts.join(), /may have more data.*--snapshot FILE/);
-  assert.equal(report.verdict, "exact");
+test("pages that match their checksum do not vouch for a WAL of another history", async () => {
+  const { cluster } = written();
+  const other = written({}, [...KEYS.toReversed(), "foreign"]).cluster;
+  damage(cluster, (image) => {
+    image.get(DATABASE)!.fill(0, 0, 8192);
+    replaceWal(image, imageOf(other.diskOf(1)));
+  });
+  const plan = await runRecover(cluster, 1);
+  assert.match(plan.report.sources.join(), /match its checksum/);
+  assert.deepEqual(outcome(cluster, plan), ["inexact", []]);
+  assert.match(plan.report.notes.join(), /WAL leads to other data/);
+});
+
+test("the checksum of the records does not vouch for the rest of etcd's snapshot", async () => {
+  const { cluster, early } = written();
+  const snapshot = new MemoryDisk().open("/snapshot", { mode: "create" });
+  snapshot.writeBlocking(early.get(DATABASE)!, 0);
+  // This marks the stored checksums as outdated, as a commit by etcd does.
+  for (const meta of readValidMetas(snapshot))
+    snapshot.writeBlocking(
+      encodeMetaPage({ ...meta, sequence: 0 }),
+      (meta.txid % 2) * meta.pageSize,
+    );
+  damage(cluster, (image) => {
+    for (const bytes of image.values()) {
+      while (bytes.includes("<k5>")) bytes[bytes.indexOf("<k5>")]! ^= 1;
+    }
+  });
+  const plan = await runRecover(cluster, 1, { snapshot });
+  assert.match(plan.report.sources.join(), /the snapshot.*reproduce the database's checksum/);
+  assert.deepEqual(outcome(cluster, plan), ["unverified", []]);
+});
+
+test("entries after the database's last commit are not said to reproduce its checksum", async () => {
+  const { cluster, early } = written();
+  damage(cluster, (image) => image.set(DATABASE, early.get(DATABASE)!));
+  const { report } = await runRecover(cluster, 1);
+  assert.match(report.sources.at(-1)!, /^WAL entries \d+ to \d+$/);
 });
 
 test("an interrupted recovery finds the backups again", async () => {
@@ -162,6 +248,8 @@ test("entries that the member has overwritten since are reported, and not replay
   damage(cluster, (image) => image.get(DATABASE)!.fill(0));
   const plan = await runRecover(cluster, 1);
   assert.deepEqual([...plan.report.keys.keys()], KEYS.slice(11));
+  // k10 is in the hole, so only a gap can cover it. It had the revision after the last one left.
+  assert.ok(plan.report.gaps.some(({ from, to }) => from <= plan.revision + 1 && to === Infinity));
   assert.deepEqual(outcome(cluster, plan), ["inexact", KEYS.slice(10)]);
 });
 
