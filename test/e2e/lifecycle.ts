@@ -60,7 +60,7 @@ const STEPS: Readonly<Record<string, Step>> = {
     const { hosts } = cluster;
     await hosts.run(n3, CORRUPT_DATABASE);
     await cluster.expectStatus("DEGRADED", "member-down");
-    assert.match(await hosts.diagnose("corrupted-member"), /member remove/);
+    assert.match(await hosts.diagnose("corrupted-member"), /database\s+from\s+a\s+peer/);
     await hosts.runRunbook("member-down", "Replace the member");
     await hosts.runRunbook("corrupted-member", "Clear the alarm");
   },

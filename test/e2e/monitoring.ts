@@ -137,7 +137,7 @@ async function slowDisk(member: ClusterMember): Promise<void> {
 /** No known request stalls the event loop for long enough, so pause the process mid-request. */
 async function slowRequests(member: ClusterMember): Promise<void> {
   const direct = new Client({ endpoints: [member.endpoint] });
-  const all = { key: bytes("/"), rangeEnd: bytes("0"), serializable: true };
+  const all = { key: bytes("/"), rangeEnd: bytes("0"), serializable: true, keysOnly: true };
   await untilFiring("EtcdEventLoopStalls", "a member pauses for 0.5 s", async () => {
     const reads = Promise.all(Array.from({ length: 500 }, () => direct.kv.range(all)));
     await sleep(random.below(10));

@@ -64,7 +64,9 @@ async function startWithArbiter(run: Run, leader: ServerHost): Promise<Deploymen
   await createNetwork([["n1"], ["n2"], ["n3"]]);
   const deployment = new Deployment({ ...run, replicaHost: "n2", etcd3: {} });
   await deployment.startCluster();
-  await deployment.hosts.runGuideSection("sites", "Two sites and an arbiter");
+  // That section sets a leader priority, which etcd does not have.
+  if (run.server === "quorate")
+    await deployment.hosts.runGuideSection("sites", "Two sites and an arbiter");
   await deployment.moveLeader(leader);
   await deployment.startPostgres();
   return deployment;
