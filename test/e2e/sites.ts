@@ -64,9 +64,7 @@ async function startWithArbiter(run: Run, leader: ServerHost): Promise<Deploymen
   await createNetwork([["n1"], ["n2"], ["n3"]]);
   const deployment = new Deployment({ ...run, replicaHost: "n2", etcd3: {} });
   await deployment.startCluster();
-  // That section sets a leader priority, which etcd does not have.
-  if (run.server === "quorate")
-    await deployment.hosts.runGuideSection("sites", "Two sites and an arbiter");
+  await deployment.hosts.runGuideSection("sites", "Two sites and an arbiter");
   await deployment.moveLeader(leader);
   await deployment.startPostgres();
   return deployment;
@@ -301,7 +299,8 @@ async function main(): Promise<void> {
   const bin = patroniBin(root);
   const runs = scenarios.flatMap((scenario) =>
     values.server.map((server): Run => {
-      const programs = server === "etcd" ? { ...stockPrograms("3.7") } : {};
+      // Both sides use Quorate's etcdctl, because the guide runs `member ok-to-stop`.
+      const programs = server === "etcd" ? { etcd: stockPrograms("3.7").etcd } : {};
       const directory = join(root, `${scenario}-${server}`);
       return { scenario, server, directory, patroniBin: bin, programs };
     }),
