@@ -152,9 +152,10 @@ async function slowRequests(member: ClusterMember): Promise<void> {
 async function changeLeaders(): Promise<void> {
   await untilFiring("EtcdFrequentLeaderChanges", "the leader changes repeatedly", async () => {
     const leader = await cluster.leader();
-    // A transfer would not count, so pause the leader for longer than the election timeout.
+    // A transfer would not count, so pause the leader for longer than the randomized election
+    // timeout, which is up to 6 s in this cluster.
     leader.signal("SIGSTOP");
-    await sleep(4000);
+    await sleep(7000);
     leader.signal("SIGCONT");
     await cluster.untilHealthy(START_TIMEOUT_MS);
   });

@@ -300,7 +300,8 @@ async function main(): Promise<void> {
   const runs = scenarios.flatMap((scenario) =>
     values.server.map((server): Run => {
       // Both sides use Quorate's etcdctl, because the guide runs `member ok-to-stop`.
-      const programs = server === "etcd" ? { etcd: stockPrograms("3.7").etcd } : {};
+      const stock = server === "etcd" ? stockPrograms("3.7") : undefined;
+      const programs = stock ? { etcd: stock.etcd, etcdutl: stock.etcdutl } : {};
       const directory = join(root, `${scenario}-${server}`);
       return { scenario, server, directory, patroniBin: bin, programs };
     }),
