@@ -1,7 +1,9 @@
 // Merges the leaves that a page scan has found into one sequence of records.
 //
 // A leaf had every record of its span when it was written. So nothing is missing within a span, and
-// a record that another leaf has there, but this one lacks, was deleted by compaction.
+// a record that another leaf has there, but this one lacks, was deleted by compaction. The part of
+// a span after the leaf's last record is less certain, because it comes from a branch that may have
+// been written for a later version of the leaf. lenient-replay.ts checks that against the WAL.
 
 import { type Page, readHeader } from "../../storage/bolt/page.ts";
 import { TOMBSTONE_KEY_BYTES } from "../../storage/schema.ts";

@@ -59,6 +59,8 @@ export class LenientReplay {
   /** The slots whose tombstone the replay has come past. */
   readonly #passedTombstones = new Set<number>();
   readonly #revokedLeases = new Set<bigint>();
+  /** The keys whose last put has no record and no later delete, each with that put's lease. */
+  readonly #unrecordedPuts = new Map<string, bigint>();
   /** The current entry, and the revisions that it can have created. */
   #index = 0;
   #window: RevisionRange = { from: 0, to: 0 };
@@ -100,6 +102,21 @@ export class LenientReplay {
     }
   }
 
+  /**
+   * Reports the puts that compaction seems to have removed, although nothing in the WAL supersedes
+   * them. An outdated leaf can pass for its successor, and so hide the records that were added.
+   */
+  reportUnrecordedPuts(): void {
+    const { doubts } = this.#deps;
+    for (const [key, lease] of this.#unrecordedPuts) {
+      if (
+        !this.#revokedLeases.has(lease) &&
+        (doubts.keys.get(key) ?? "unverified") === "unverified"
+      )
+        doubts.addKey(key, "stale");
+    }
+  }
+
   #applyAsUsual(entry: WalEntry): void {
     const { state, backend } = this.#deps;
     const { index, term } = entry;
@@ -130,7 +147,7 @@ export class LenientReplay {
     );
     for (const { requestPut, requestDeleteRange } of fails ? [] : writes) {
       if (requestPut) this.#put(requestPut);
-      else for (const slot of this.#slotsOf(requestDeleteRange!)) this.#delete(slot);
+      else this.#deleteRange(requestDeleteRange!);
     }
     for (const { requestDeleteRange } of possibleWrites(op)) {
       for (const slot of requestDeleteRange ? this.#slotsOf(requestDeleteRange) : []) {
@@ -196,7 +213,10 @@ export class LenientReplay {
     const { state, doubts, evidence, standInLeases } = this.#deps;
     const { mvcc, leases } = state;
     const slot = mvcc.index.find(key, 0, key.length);
-    if (!this.#isMissingFrom(slot)) return;
+    if (!this.#isMissingFrom(slot)) {
+      if (this.#mayBeCompacted(slot)) this.#unrecordedPuts.set(latin1(key), lease);
+      return;
+    }
     const old = this.#recordOf(slot);
     if (old === undefined && ignoreValue) return;
     const id = ignoreLease ? (old?.lease ?? 0n) : lease;
@@ -213,6 +233,20 @@ export class LenientReplay {
     doubts.addKey(latin1(key), "stale");
   }
 
+  #deleteRange(request: DeleteRangeRequest): void {
+    for (const slot of this.#slotsOf(request)) this.#delete(slot);
+    const { key, rangeEnd } = request;
+    const from = latin1(key);
+    if (rangeEnd.length === 0) {
+      this.#unrecordedPuts.delete(from);
+      return;
+    }
+    const to = decodeRangeEnd(rangeEnd, 0, rangeEnd.length);
+    for (const put of this.#unrecordedPuts.keys()) {
+      if (put >= from && (to === undefined || put < to)) this.#unrecordedPuts.delete(put);
+    }
+  }
+
   #delete(slot: number): void {
     const { state, doubts } = this.#deps;
     if (!state.mvcc.index.history.isLive(slot)) {
@@ -221,10 +255,7 @@ export class LenientReplay {
       state.mvcc.deleteSlot(slot);
       this.#markWritten(slot);
       doubts.addKey(state.mvcc.index.keyOf(slot), "missing");
-    } else if (
-      this.#isNewerThan(slot) &&
-      this.#window.from <= Math.min(this.#window.to, state.mvcc.compactRevision)
-    ) {
+    } else if (this.#mayBeCompacted(slot)) {
       // The tree contradicts the WAL, and no tombstone is left to decide between them.
       doubts.addKey(state.mvcc.index.keyOf(slot), "resurrected");
     }
@@ -269,6 +300,12 @@ export class LenientReplay {
     const record = this.#recordOf(slot);
     const put = record && evidence.findPut(record.key, record.value);
     return put ? this.#index > put.index : this.#index > index && changed <= revision;
+  }
+
+  /** Reports whether the current entry follows the key's last record, at a compacted revision. */
+  #mayBeCompacted(slot: number): boolean {
+    const { from, to } = this.#window;
+    return from <= Math.min(to, this.#deps.state.mvcc.compactRevision) && this.#isNewerThan(slot);
   }
 
   #mayBeResurrected(slot: number): boolean {

@@ -62,7 +62,7 @@ export interface PageScan {
   /** Newest first. */
   readonly roots: readonly Root[];
   readonly isWellFormed: boolean;
-  readonly leaves: Leaf[];
+  leaves: Leaf[];
   /** The last revision in the newest root's tree, or undefined if that leaf is lost. */
   readonly treeRevision: number | undefined;
 }

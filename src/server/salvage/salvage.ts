@@ -409,9 +409,11 @@ class Salvage {
     const [root] = scan.roots;
     const { index, revision } = this.#position;
     if (root && root.index > index && treeChecksum === verifiedRecordsChecksum(root)) {
-      // The tree is complete, so an older state could only add doubts.
+      // The tree is complete, so an older state or a free page could only add doubts.
       this.#discardBase();
-      scan.leaves.length = ownLeafCount;
+      scan.leaves = scan.leaves
+        .slice(0, ownLeafCount)
+        .filter((leaf) => leaf.standing === "current" || leaf.lastMain > (scan.treeRevision ?? 0));
     } else if ((root?.compactRevision ?? 0) - revision > LOST_RECORD_WEIGHT * lostRevisions) {
       // Compaction has removed the tombstones that follow an old base, so the pages alone are the
       // smaller loss.
@@ -510,6 +512,8 @@ class Salvage {
         copied.lastRevision === scan.treeRevision;
       this.#isEndOpen ||= !isEndKnown || !doubts.hasSignOfLoss;
     }
+    // Such a put may also have failed, so by itself it is no sign of a loss.
+    if (this.#isEndOpen || doubts.hasSignOfLoss) replay.reportUnrecordedPuts();
     if (base === EMPTY && isWellFormed && database.path === memberPaths(options).corrupted) {
       doubts.gaps.add(2, Infinity);
       doubts.notes.push(

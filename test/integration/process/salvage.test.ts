@@ -4,9 +4,11 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { test } from "node:test";
+import { latin1 } from "../../../src/base/latin1.ts";
 import { MemoryDisk } from "../../../src/io/memory-disk.ts";
 import { openDatabase } from "../../../src/storage/backup/backup.ts";
 import { encodeMetaPage } from "../../../src/storage/bolt/meta.ts";
+import { decodeKeyValue } from "../../../src/wire/generated/messages/kv.ts";
 import { SimRandom } from "../../simulation/sim-random.ts";
 import type { Image } from "../../support/damage/images.ts";
 import { fuzzOnce, recoverImage } from "../../support/damage/offline.ts";
@@ -25,6 +27,7 @@ const writer = await Writer.start({
   isAged: true,
 });
 const durable = writer.revision;
+await writer.compact(durable);
 const older = await writer.image();
 await writer.work(60);
 const intact = await writer.finalImage();
@@ -96,6 +99,27 @@ for (const how of ["bit", "page"] as const) {
     assert.deepEqual([filled.report.verdict, filled.found], ["exact", expected]);
   });
 }
+
+test("an outdated leaf that begins like its successor does not hide a later record", async () => {
+  let lostKey = "";
+  const image = withDatabase((bytes) => {
+    const { view, cache } = openDatabase(fileOf(bytes)).db;
+    const top = view.bucket("key")!.rootPage();
+    // The first such leaf is among the compacted revisions, where a missing one is no sign of loss.
+    for (let at = 0; lostKey === ""; at++) {
+      const leaf = cache.page(top.child(at));
+      const last = leaf.count - 1;
+      const start = leaf.keyStart(last) + leaf.keySize(last);
+      const record = decodeKeyValue(leaf.bytes, start, start + leaf.valueSize(last));
+      const [key, value] = [latin1(record.key), latin1(record.value)];
+      if (last === 0 || value.length < 20 || expected.get(key) !== value || !isLogged(value))
+        continue;
+      lostKey = key;
+      bytes.writeUInt16LE(last, leaf.id * 4096 + 10);
+    }
+  });
+  assert.equal((await recoverImage(image)).report.keys.get(lostKey), "stale");
+});
 
 test("a well-formed tree without checksums that has lost most keys is not believed", async () => {
   const image = withDatabase((bytes) => {

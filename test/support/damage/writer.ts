@@ -76,6 +76,12 @@ export class Writer {
     for (let count = 0; count < requestCount; count++) await this.#request();
   }
 
+  async compact(revision: number): Promise<void> {
+    if (revision <= this.#compacted) return;
+    this.#compacted = revision;
+    await this.#client.kv.compact({ revision });
+  }
+
   /** Returns the files as they are at one instant. */
   async image(): Promise<Image> {
     const { child } = this.#member;
@@ -177,10 +183,7 @@ export class Writer {
       }
       this.#lease = (await lease.leaseGrant({ ttl: 36_000 })).id;
     } else if (kind < 199) await auth.userAdd({ name: `user${this.#serial++}`, password: "x" });
-    else {
-      const revision = this.revision - random.pick([0, 100, 300]);
-      if (revision > this.#compacted) await kv.compact({ revision: (this.#compacted = revision) });
-    }
+    else await this.compact(this.revision - random.pick([0, 100, 300]));
   }
 
   /** Some values repeat, and some span pages. */
