@@ -221,9 +221,15 @@ export class DamageSimulation {
     );
     for (const name of names)
       FAULTS[name]({ image, aim, random, history: this.#histories[at - 1]! });
+    // Damage to an earlier segment is no trace of a loss at the end of the last one.
+    const earlier = segmentsOf(image).slice(0, -1);
+    writeImage(
+      disk,
+      new Map([...image, ...[...intact].filter(([path]) => earlier.includes(path))]),
+    );
+    const after = readStrictly(disk);
     writeImage(disk, image);
 
-    const after = readStrictly(disk);
     const looksIntact = after !== undefined && after.end !== before.end;
     if (looksIntact && !this.#hasTrace(disk, names, after.lastIndex)) {
       this.outcomes.add("a loss without a trace");
