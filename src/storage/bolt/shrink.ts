@@ -123,7 +123,10 @@ export class Shrinker {
     let region: Span | null = null;
     // Evaluate the last sweep, unless it was an evacuation (only those have a finite `to`).
     if (lastSweep !== undefined && lastSweep.to === Infinity) {
-      const hasShrunk = pageCount <= (1 - MIN_RECLAIM_RATIO) * this.#smallestPageCount;
+      // A large node may have found a free run only near the end of the file. Unless a node is
+      // stuck, any gain therefore justifies another sweep, which can use the pages freed since.
+      const minGain = lastSweep.stuckPages === 0 ? 1 : MIN_RECLAIM_RATIO * this.#smallestPageCount;
+      const hasShrunk = this.#smallestPageCount - pageCount >= minGain;
       const hasFewerStuckPages =
         lastSweep.stuckPages <= (1 - MIN_RECLAIM_RATIO) * this.#previousStuckPages;
       if (!hasShrunk && hasFewerStuckPages)

@@ -481,6 +481,21 @@ test("shrinking evacuates a region for nodes larger than any free run", () => {
   assert.equal(content(store.db.view, "key").size, 753);
 });
 
+test("shrinking continues after a large node has moved only a short distance", () => {
+  const store = new TestDb();
+  const names = Array.from({ length: 3000 }, (_, i) => `key-${String(i).padStart(6, "0")}`);
+  store.commit((tx) => {
+    for (const name of names) put(tx, "key", name, "x".repeat(3000));
+  });
+  store.commit((tx) => put(tx, "key", "a-large", "y".repeat(100_000)));
+  store.commit((tx) => {
+    for (const [i, name] of names.entries()) if (i % 4 !== 0) remove(tx, "key", name);
+  });
+  store.shrinkToEnd(100);
+  const { sizeBytes, freeBytes } = store.db;
+  assert.ok(freeBytes < sizeBytes / 8, `${freeBytes} of ${sizeBytes} bytes are free`);
+});
+
 test("a tiny database shrinks below the 13-page quota of etcd's TestAlarm", () => {
   // The page layout depends on how the writes happen to be batched into commits.
   // Try every sequence of commits with 0 to 3 puts each.
