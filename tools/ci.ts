@@ -1,17 +1,11 @@
 // `.ci/run`: the checks for every commit. They should take about 10 minutes on two cores, and at
-// most 15 with no Go build cache. Everything else is in nightly.ts.
+// most 15 on a slow host. Everything else is in nightly.ts.
 //
 // Tests of real processes spend much of their time waiting, and they have timeouts. They therefore
 // run at normal priority, at most two jobs at a time, while CPU-bound jobs use the idle time at
 // low priority.
 
-import {
-  installPackages,
-  type Job,
-  JobRunner,
-  WITH_EMBEDDED_NODE,
-  WITH_NEWEST_NODE,
-} from "./jobs.ts";
+import { installPackages, type Job, JobRunner, WITH_EMBEDDED_NODE } from "./jobs.ts";
 
 const BACKGROUND_NICENESS = 19;
 const BINARIES = "dist/ci-binaries";
@@ -33,27 +27,18 @@ const stockBuilt = background("build-stock", "GOGC=400 npm run stock -- --compat
 await foreground("unit", "npm test");
 await foreground("build", "npm run build");
 
-/** Tests the release binaries, storage on their Node.js, and I/O on the newest supported one. */
-async function runOtherRuntimes(): Promise<void> {
+async function testReleaseBinaries(): Promise<void> {
   await foreground(
     "release-smoke",
     `npm run release -- --programs ${BINARIES} && export QUORATE_PROGRAMS=$PWD/${BINARIES} && ` +
       "npm test -- test/integration/process && " +
       "npm test -- test/integration/operate/pages -t 'backup guide'",
   );
-  await foreground(
-    "embedded-node",
-    `${WITH_EMBEDDED_NODE} npm test -- src/storage src/daemon/telemetry/process-memory.test.ts`,
-  );
-  await foreground(
-    "newest-node",
-    `${WITH_NEWEST_NODE} npm test -- src/io src/net src/client packages`,
-  );
 }
 
 async function runProcessTests(): Promise<void> {
   // The smaller jobs use less than one core each, so they run alongside the integration tests.
-  const smallerJobs = runner.run(CONSOLE).then(runOtherRuntimes);
+  const smallerJobs = runner.run(CONSOLE).then(testReleaseBinaries);
   // Real processes run on the version of Node.js that ships.
   const integration = foreground(
     "integration",

@@ -1,5 +1,7 @@
 // Where leadership goes. test/simulation/status/slow-disk.test.ts covers the rules for disks.
 
+// @nightly because it is too slow for the time budget of `.ci/run`.
+
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { SimCall } from "../../../test/simulation/cluster/sim-call.ts";
