@@ -1,5 +1,5 @@
-// `.ci/run`: the checks for every commit. They should take about 10 minutes on two cores, and at
-// most 15 on a slow host. Everything else is in nightly.ts.
+// `.ci/run`: the checks for every commit. The budget is 15 minutes on two cores, from a fresh clone
+// with no Go build cache. Everything else is in nightly.ts.
 //
 // Tests of real processes spend much of their time waiting, and they have timeouts. They therefore
 // run at normal priority, at most two jobs at a time, while CPU-bound jobs use the idle time at
