@@ -106,7 +106,10 @@ async function openSnapshot({ deps }: UtlSession, path: string): Promise<File | 
   return (await decompressIfNeeded(deps.disk, path)) ?? deps.disk.open(path, { mode: "read" });
 }
 
-/** The member does not record its S3 settings, and must not choose what the operator's can read. */
+/**
+ * Rejects S3, because the member does not record its S3 settings. The operator's credentials are no
+ * substitute, because the location comes from a file that the service user can write.
+ */
 function openLocation(location: string): ArchiveSource {
   if (isS3Location(location))
     throw new Error("the bucket's endpoint and credentials are not known");

@@ -207,7 +207,7 @@ export class Recovery {
       if (this.#backupAdvice !== undefined) report.message += `. ${this.#backupAdvice}`;
       throw report;
     }
-    // The copy of the old data may need their space.
+    // Delete the scratch copies now, because saving the old data may need their disk space.
     for (const copy of copies) disk.remove(copy.commit.path);
     const findings = { inspection, diagnosis, report, entries, isRepeat };
     this.#outcome = yield* withBackend(this.#deps, this.#scratchPath, (backend) =>

@@ -450,7 +450,7 @@ class Salvage {
         `${countOf(copied.count, "record")} in the pages of ${database.path}${proof}`,
       );
     }
-    // The key index needs their memory.
+    // Release the leaves, to make memory available for the key index.
     scan.leaves.length = 0;
     this.#deps.onProgress?.(0, 0, "loading the keys");
     const state = yield* loadOffline(this.#deps, backend);
@@ -512,7 +512,7 @@ class Salvage {
         copied.lastRevision === scan.treeRevision;
       this.#isEndOpen ||= !isEndKnown || !doubts.hasSignOfLoss;
     }
-    // Such a put may also have failed, so by itself it is no sign of a loss.
+    // A put without a record may simply have failed, so list it only if the result is inexact.
     if (this.#isEndOpen || doubts.hasSignOfLoss) replay.reportUnrecordedPuts();
     if (base === EMPTY && isWellFormed && database.path === memberPaths(options).corrupted) {
       doubts.gaps.add(2, Infinity);

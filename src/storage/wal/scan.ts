@@ -34,7 +34,7 @@ import { listSegments, type SegmentName, WalError } from "./segment.ts";
  * @fixed because it decides which holes are noticed
  */
 const LOOKAHEAD_BYTES = 2 * 1024 * 1024;
-/** @fixed because fewer bytes of records can go unnoticed after a longer hole */
+/** @fixed because a run of records that is shorter than this can go unnoticed after a long hole */
 const SAMPLE_INTERVAL_BYTES = 256 * 1024;
 /** @fixed at the page size, because a smaller read costs the same */
 const SAMPLE_BYTES = 4096;
