@@ -63,12 +63,13 @@ async function sample(
   endpoints: readonly EndpointClient[],
   prefix: string,
 ): Promise<Sample> {
-  const { client: source, response: usage } = await queryAny(session, endpoints, (admin) =>
-    admin.usage({ prefix: bytesOf(prefix), depth: 0 }, session.callOptions),
-  );
-  const direct = await queryAll(session, endpoints, (admin) =>
-    admin.activity({}, session.callOptions),
-  );
+  // The queries run concurrently, because the first sample has to connect to each endpoint.
+  const [{ client: source, response: usage }, direct] = await Promise.all([
+    queryAny(session, endpoints, (admin) =>
+      admin.usage({ prefix: bytesOf(prefix), depth: 0 }, session.callOptions),
+    ),
+    queryAll(session, endpoints, (admin) => admin.activity({}, session.callOptions)),
+  ]);
   const members = new Map([...direct.values()].map((one) => [one.header?.memberId ?? 0n, one]));
   const errors: string[] = [];
   // Members that are not among the endpoints are queried through one that is.
