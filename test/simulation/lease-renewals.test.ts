@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
 import type { Member } from "../../src/server/member/member.ts";
+import { encodeLeaseInternalRequest } from "../../src/wire/generated/messages/lease.ts";
 import {
   decodeLeaseKeepAliveResponse,
   encodeLeaseKeepAliveRequest,
@@ -123,6 +124,31 @@ test("a leader without a quorum serves no forwarded renewal, batch or TTL reques
   const { response } = cluster.api(2).complete(Paths.Lease.LeaseTimeToLive, request);
   assert.deepEqual([ttls, response], [[], undefined]);
 });
+
+for (const [path, body] of [
+  ["/leases", encodeLeaseKeepAliveRequest({ id: 1n })],
+  ["/leases/internal", encodeLeaseInternalRequest({ leaseTimeToLiveRequest: { id: 1n } })],
+] as const) {
+  // An etcd follower does not try the next leader until the old one has responded.
+  test(`a leader whose disk hangs responds to ${path} within a second, as etcd does`, () => {
+    const cluster = clusterWithLeases(3);
+    const leader = cluster.leader!;
+    const disk = cluster.diskOf(cluster.numberOf(leader));
+    disk.hang();
+    cluster.put(leader, "key", "value");
+    const requestCount = 100;
+    let responseCount = 0;
+    for (let sent = 0; sent < requestCount; sent++) {
+      leader.peerRequests.handle({ method: "POST", path, body }, () => responseCount++);
+      cluster.world.runFor(20);
+    }
+    cluster.world.runFor(1000);
+    assert.equal(responseCount, requestCount);
+    disk.resume();
+    cluster.world.runFor(10_000);
+    assert.equal(responseCount, requestCount);
+  });
+}
 
 test("a lease whose renewals wait during a hang of all disks does not expire", () => {
   const cluster = clusterWithLeases(3);

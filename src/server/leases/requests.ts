@@ -1,6 +1,10 @@
 // Handles the lease renewals and time-to-live requests that followers forward to the leader. The
 // leader first applies everything that is committed, so that it finds a lease that was just granted
 // through another member. A renewal skips that wait if those entries cannot affect its lease.
+//
+// Every wait has a short deadline, after which the follower retries. An etcd follower has no
+// timeout per attempt, so a leader whose disk hangs would otherwise keep it from trying the next
+// leader until its clients' leases had expired.
 
 import type { Clock, PeerResponse } from "../../io/io.ts";
 import { encodeLeaseKeys } from "../../state/lease/lease-keys.ts";
@@ -23,11 +27,11 @@ import { decodeRenewalBatch, encodeRenewalBatch, RETRY_SENTINEL } from "./renewa
 /** Maximum size of a request, as in etcd. A valid one contains only an ID and a flag. */
 const MAX_REQUEST_BYTES = 64 * 1024;
 /**
- * The maximum time to delay the response to a batch. Some renewals must wait for a log entry to be
- * applied. For example, the renewal of an expired lease waits for its revocation. That can take a
- * long time, and must not hold up the renewals of other clients.
+ * The maximum time to delay the response to a renewal or a batch. Some renewals must wait for a log
+ * entry to be applied. For example, the renewal of an expired lease waits for its revocation. That
+ * can take a long time, and must not hold up the renewals of other clients.
  */
-const BATCH_WAIT_MS = 250;
+const RENEWAL_WAIT_MS = 250;
 
 const NOT_FOUND = "lease not found";
 const NOT_PRIMARY = "not a primary lessor";
@@ -46,25 +50,29 @@ type Respond = (response: PeerResponse) => void;
 
 /** Handles POST /leases, whose body is a LeaseKeepAliveRequest. */
 export function handleLeaseRenewal(
-  deps: { readonly leaseClock: LeaseClock; readonly applied: AppliedWait },
+  deps: { readonly clock: Clock; readonly leaseClock: LeaseClock; readonly applied: AppliedWait },
   body: Body,
   respond: Respond,
 ): void {
   const request = decodeOrReject(body, decodeLeaseKeepAliveRequest, respond);
   if (request === undefined) return;
   const { id } = request;
+  const cancelDeadline = startDeadline(deps.clock, RENEWAL_WAIT_MS, respond);
+  const finish: Respond = (response) => {
+    if (cancelDeadline()) respond(response);
+  };
   const renew = (isApplied: boolean): void => {
     if (!isApplied) {
-      respond(textResponse(408, APPLY_TIMEOUT_TEXT));
+      finish(textResponse(408, APPLY_TIMEOUT_TEXT));
       return;
     }
     deps.leaseClock.renew(id, {
       renewed: (ttl) => {
-        if (ttl === 0) respond(textResponse(404, NOT_FOUND));
-        else respond(protobufResponse(encodeLeaseKeepAliveResponse({ id, ttl })));
+        if (ttl === 0) finish(textResponse(404, NOT_FOUND));
+        else finish(protobufResponse(encodeLeaseKeepAliveResponse({ id, ttl })));
       },
-      notPrimary: () => respond(textResponse(400, NOT_PRIMARY)),
-      fail: ({ message }) => respond(textResponse(500, message)),
+      notPrimary: () => finish(textResponse(400, NOT_PRIMARY)),
+      fail: ({ message }) => finish(textResponse(500, message)),
     });
   };
   if (deps.leaseClock.mustAwaitApply(id)) deps.applied.wait(renew);
@@ -91,7 +99,7 @@ export function handleRenewalBatch(
     const headers = { "content-type": "application/octet-stream" };
     respond({ status: 200, headers, body: encodeRenewalBatch(ttls) });
   };
-  const timer = deps.clock.after(BATCH_WAIT_MS, finish);
+  const timer = deps.clock.after(RENEWAL_WAIT_MS, finish);
   const renew = (at: number): void => {
     const settle = (ttl: bigint): void => {
       ttls[at] = ttl;
@@ -120,6 +128,7 @@ export function handleTimeToLive(
     readonly clock: Clock;
     readonly state: State;
     readonly leaseClock: LeaseClock;
+    readonly options: { readonly electionMs: number };
     readonly readyOrWait: ReadBarrier["readyOrWait"];
   },
   body: Body,
@@ -128,12 +137,34 @@ export function handleTimeToLive(
   const request = decodeOrReject(body, decodeLeaseInternalRequest, respond);
   if (request === undefined) return;
   const inner = request.leaseTimeToLiveRequest ?? { id: 0n, keys: false };
+  // This deadline is longer than a renewal's, because each retry needs a new ReadIndex round.
+  const cancelDeadline = startDeadline(deps.clock, deps.options.electionMs, respond);
   // As for a local request, a deposed leader must not report a lease that has been revoked.
   const waiter: ReadWaiter = {
-    ready: () => timeToLive(deps, inner, respond),
-    fail: ({ message }) => respond(textResponse(500, message)),
+    ready: () => {
+      if (cancelDeadline()) timeToLive(deps, inner, respond);
+    },
+    fail: ({ message }) => {
+      if (cancelDeadline()) respond(textResponse(500, message));
+    },
   };
   if (deps.readyOrWait(waiter)) waiter.ready();
+}
+
+/**
+ * Responds with 408 after `timeoutMs`. Returns a function that cancels this, and that returns false
+ * if it is too late.
+ */
+function startDeadline(clock: Clock, timeoutMs: number, respond: Respond): () => boolean {
+  let hasExpired = false;
+  const timer = clock.after(timeoutMs, () => {
+    hasExpired = true;
+    respond(textResponse(408, APPLY_TIMEOUT_TEXT));
+  });
+  return () => {
+    timer.cancel();
+    return !hasExpired;
+  };
 }
 
 function timeToLive(

@@ -70,6 +70,7 @@ class Peer {
       clock,
       log: silentLogger,
       clusterId: CLUSTER_ID,
+      options: { electionMs: 1000 },
       state,
       members: state.members,
       promotion,

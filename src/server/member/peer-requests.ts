@@ -41,6 +41,7 @@ interface PeerRequestsDeps {
   readonly clock: Clock;
   readonly log: Logger;
   readonly clusterId: bigint;
+  readonly options: { readonly electionMs: number };
   readonly state: State;
   readonly members: Members;
   readonly metrics: ServerMetrics;
@@ -219,9 +220,8 @@ export class PeerRequests {
   }
 
   #lease(path: string, request: PeerRequest, respond: Respond): void {
-    const { leaseClock, applied } = this.#deps;
     if (request.method !== "POST") respond(textResponse(405, "Method Not Allowed"));
-    else if (path === "/leases") handleLeaseRenewal({ leaseClock, applied }, request.body, respond);
+    else if (path === "/leases") handleLeaseRenewal(this.#deps, request.body, respond);
     else handleTimeToLive(this.#deps, request.body, respond);
   }
 }
