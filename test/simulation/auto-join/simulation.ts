@@ -83,6 +83,7 @@ export class JoinSimulation {
     for (const { machine } of hosts) machine.disk.clearFaults();
     autoJoin.startAll();
     if (this.#keepsMajority) {
+      if (autoJoin.awaitHealed()) this.#replayEachRequest();
       const isHealed = autoJoin.awaitHealed();
       this.#recordReplacements();
       // Try three times, because delayed messages can still cause an election that drops the
@@ -138,6 +139,25 @@ export class JoinSimulation {
       const { url, request } = this.#pick(sentRequests);
       world.network.networkOf(sender.machine.id)?.request(url, request, () => {});
     }
+  }
+
+  /**
+   * Replays each distinct request. A stale admission can do harm only if it was never granted and
+   * its host has become a voter under another ID, which the random replays rarely achieve.
+   */
+  #replayEachRequest(): void {
+    const { world } = this.cluster;
+    const { hosts, sentRequests } = this.cluster.autoJoin;
+    const distinct = new Map(sentRequests.map((sent) => [JSON.stringify(sent.request), sent]));
+    for (const { url, request } of distinct.values()) {
+      let isDone = false;
+      world.network.networkOf(hosts[0]!.machine.id)!.request(url, request, () => {
+        isDone = true;
+      });
+      this.cluster.until(() => isDone);
+    }
+    // An evicted member needs a moment to notice.
+    world.runFor(3000);
   }
 
   #wipeIfAllowed(host: Host): void {
