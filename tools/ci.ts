@@ -53,7 +53,10 @@ async function runProcessTests(): Promise<void> {
 async function runCpuBoundJobs(): Promise<void> {
   // The Go build goes first, because the compatibility tests wait for it.
   await stockBuilt;
-  await Promise.all([background("lint", "npm run lint"), background("simulator", "npm run sim")]);
+  await Promise.all([
+    background("lint", "npm run lint"),
+    background("simulator", "npm run sim -- --from 1 --seeds 16"),
+  ]);
 }
 
 await Promise.all([runProcessTests(), runCpuBoundJobs()]);

@@ -7,6 +7,7 @@ import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { MemoryConsole } from "../../../test/support/fake-etcdctl.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
+import { scaled } from "../../../test/support/scale.ts";
 import { Job } from "../../base/job.ts";
 import { silentLogger } from "../../base/log.ts";
 import { MemoryDisk } from "../../io/memory-disk.ts";
@@ -251,7 +252,7 @@ test("doctor finds every flipped bit that prevents startup, and gives the next s
   const members: number[] = [];
   for (let at = 0; (at = content.indexOf('{"id"', at + 1)) > 0; ) members.push(at);
   let failureCount = 0;
-  for (let round = 0; round < 80; round++) {
+  for (let round = 0; round < scaled(30, 80); round++) {
     const targetsMember = round % 2 === 0;
     const path = targetsMember ? DATABASE : random.pick(files);
     const size = disk.open(path, { mode: "read" }).sizeBytes();

@@ -1,5 +1,7 @@
 // Merging of segments, and what an archive costs to read and to maintain as it grows.
 
+// @nightly because it is too slow for the time budget of `.ci/run`.
+
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { CONTINUOUS_BACKUP, SimBucket } from "../../../test/simulation/features/archive.ts";

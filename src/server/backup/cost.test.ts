@@ -1,5 +1,7 @@
 // What backups cost in requests and stored files. docs/guides/backup.md quotes these numbers.
 
+// @nightly because it is too slow for the time budget of `.ci/run`.
+
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { CONTINUOUS_BACKUP } from "../../../test/simulation/features/archive.ts";
