@@ -83,8 +83,11 @@ export class JoinSimulation {
     for (const { machine } of hosts) machine.disk.clearFaults();
     autoJoin.startAll();
     if (this.#keepsMajority) {
-      if (autoJoin.awaitHealed()) this.#replayEachRequest();
-      const isHealed = autoJoin.awaitHealed();
+      let isHealed = autoJoin.awaitHealed();
+      if (isHealed) {
+        this.#replayEachRequest();
+        isHealed = autoJoin.awaitHealed();
+      }
       this.#recordReplacements();
       // Try three times, because delayed messages can still cause an election that drops the
       // writes.
