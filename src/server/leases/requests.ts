@@ -35,6 +35,7 @@ const RENEWAL_WAIT_MS = 250;
 
 const NOT_FOUND = "lease not found";
 const NOT_PRIMARY = "not a primary lessor";
+/** etcd's text for status 408. A follower looks only at the status, whatever the wait was for. */
 const APPLY_TIMEOUT_TEXT = "waiting for node to catch up its applied index has timed out";
 
 /**
@@ -137,7 +138,8 @@ export function handleTimeToLive(
   const request = decodeOrReject(body, decodeLeaseInternalRequest, respond);
   if (request === undefined) return;
   const inner = request.leaseTimeToLiveRequest ?? { id: 0n, keys: false };
-  // This deadline is longer than a renewal's, because each retry needs a new ReadIndex round.
+  // This deadline is longer than a renewal's, because each retry needs a new ReadIndex round. A
+  // leader that cannot complete a round within the election timeout is about to be replaced.
   const cancelDeadline = startDeadline(deps.clock, deps.options.electionMs, respond);
   // As for a local request, a deposed leader must not report a lease that has been revoked.
   const waiter: ReadWaiter = {
@@ -152,8 +154,8 @@ export function handleTimeToLive(
 }
 
 /**
- * Responds with 408 after `timeoutMs`. Returns a function that cancels this, and that returns false
- * if it is too late.
+ * Responds with status 408 after `timeoutMs`, unless the returned function is called first. That
+ * function returns true if the caller may still respond, and false if the 408 has been sent.
  */
 function startDeadline(clock: Clock, timeoutMs: number, respond: Respond): () => boolean {
   let hasExpired = false;
