@@ -99,7 +99,7 @@ const JOBS: readonly Job[] = [
   { name: "embedded-node-full", command: `${FULL} ${WITH_EMBEDDED_NODE} npm test` },
   { name: "cpu-regression", command: `${WITH_EMBEDDED_NODE} ${RUN} bench/regression.ts` },
   { name: "fuzz", command: `${RUN} test/fuzz/run.ts --seconds 60` },
-  { name: "simulator", command: "npm run sim -- --minutes 15 --quiet" },
+  { name: "simulator", command: "npm run sim && npm run sim -- --minutes 15 --quiet" },
   { name: "simulator-mutants", command: "npm run sim -- --mutants" },
   {
     name: "simulator-auto-join",
