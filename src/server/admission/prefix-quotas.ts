@@ -331,7 +331,7 @@ export class PrefixUsageTracker {
       pending.addedBytes = addedBytes;
     }
     if (maxBytes !== Number.POSITIVE_INFINITY && addedBytes > 0 && this.#exceeds(maxBytes)) {
-      return `${this.#cachedBytes} of ${maxBytes} bytes`;
+      return `${this.#cachedBytes} of ${maxBytes} bytes are in use, and the write does not fit`;
     }
     if (sizeBytes > 0 || maxKeys === Number.POSITIVE_INFINITY) return null;
     const keys = this.keys();
