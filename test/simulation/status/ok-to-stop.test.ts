@@ -28,7 +28,11 @@ const FAULTS: Readonly<Record<string, (cluster: TestCluster, at: number, peer: n
   },
   freeze: (cluster, at) => cluster.node(at).machine.pause(1e6),
   hangDisk: (cluster, at) => cluster.diskOf(at).hang(),
-  dropAppends: (cluster, at) => dropMessages(cluster, at, MessageType.MsgApp),
+  dropAppends: (cluster, at) => {
+    // A leader receives no appends, so this fault would begin only when it steps down. That can be
+    // after the check, which the property excludes.
+    if (cluster.node(at).member !== cluster.leader) dropMessages(cluster, at, MessageType.MsgApp);
+  },
   isolate: ({ world }, at) => world.network.isolate(BigInt(at)),
   cutOneWay: ({ world }, at, peer) => world.network.cut(BigInt(at), BigInt(peer)),
   cutLink: ({ world }, at, peer) => world.network.partition([BigInt(at)], [BigInt(peer)]),
