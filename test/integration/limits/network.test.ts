@@ -49,6 +49,14 @@ const REAL_LIMITS: LimitValues = {
   MAX_POSTPONED_BYTES: undefined,
   "stream-writer.ts:MAX_QUEUED_MESSAGES": undefined,
   "stream-writer.ts:MAX_QUEUED_BYTES": undefined,
+  "forwarding.ts:MAX_QUEUED": undefined,
+  "passwords.ts:MAX_QUEUED_JOBS": undefined,
+};
+/** Each of these steps waits for the real disk, so steps of a few bytes would take minutes. */
+const DISK_STEP_LIMITS: LimitValues = {
+  "store.ts:TRUNCATE_STEP_BYTES": 4096,
+  "backend-snapshot.ts:CHUNK_BYTES": 1024,
+  "backend-snapshot.ts:LARGE_CHUNK_BYTES": 8192,
 };
 
 type Contents = Map<string, string>;
@@ -63,7 +71,7 @@ for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++) {
 }
 
 async function run(t: TestContext, seed: number): Promise<void> {
-  setLimits({ seed, values: REAL_LIMITS });
+  setLimits({ seed, values: { ...REAL_LIMITS, ...DISK_STEP_LIMITS } });
   const errors: unknown[] = [];
   setProgrammingErrorHandler((error) => errors.push(error));
   const random = new SimRandom(seed);
