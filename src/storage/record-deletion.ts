@@ -16,14 +16,19 @@ import type { Tx } from "./bolt/tx.ts";
 import { addEntry, type Checksums } from "./checksum.ts";
 import { Bucket } from "./schema.ts";
 
-/** The limits of one round: the deletions that it attempts, and its `Tx.nodesTouched`. */
-const ROUND_DELETIONS = 64;
-const ROUND_NODES = 32;
+/**
+ * The limits of one round: deletions, cache misses, and the work after the first miss (see
+ * `Tx.nodesTouched`). A round with a miss costs several event-loop iterations, which are long on a
+ * saturated member, so smaller rounds would slow down its compactions.
+ */
+const ROUND_DELETIONS = 256;
+const ROUND_MISSES = 64;
+const ROUND_NODES = 128;
 const DELETION_COST_US = 1.5;
 
 /**
- * Deletes records from the `key` bucket and subtracts them from `sums`. Yields after each round.
- * The caller should then wait for the pages that were not cached.
+ * Deletes records from the `key` bucket and subtracts them from `sums`. Whenever it yields, the
+ * caller should wait for any pages that were not cached.
  */
 export function* deleteRecords(
   tx: Tx,
@@ -36,17 +41,23 @@ export function* deleteRecords(
     const round = retries;
     while (round.length < ROUND_DELETIONS && next < deletions.count)
       round.push(deletions.at(next++));
-    const workEnd = tx.nodesTouched + ROUND_NODES;
     retries = [];
     let at = 0;
     const deleteNext = (): void => {
       at += deleteFrom(tree, round, at, sums);
     };
+    // Until the first miss, yield after every attempt, so that the time slice can be short.
+    for (let start = 0; at < round.length && tx.tryNonBlocking(deleteNext); start = at)
+      yield (at - start) * DELETION_COST_US;
+    if (at === round.length) continue;
+    const remainingCount = round.length - at;
+    const workEnd = tx.nodesTouched + ROUND_NODES;
+    retries.push(round[at++]!);
     while (at < round.length) {
-      const mayTry = tx.nodesTouched < workEnd;
+      const mayTry = retries.length < ROUND_MISSES && tx.nodesTouched < workEnd;
       if (!mayTry || !tx.tryNonBlocking(deleteNext)) retries.push(round[at++]!);
     }
-    yield (round.length - retries.length) * DELETION_COST_US;
+    yield (remainingCount - retries.length) * DELETION_COST_US;
   }
 }
 
