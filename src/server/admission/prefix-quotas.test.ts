@@ -170,7 +170,10 @@ test("a large prefix without its own node is scanned over several iterations", (
   assert.ok(visited < keys, `${visited} keys in the first iteration`);
   clock.advance(1);
   assert.equal(visited, keys);
-  assert.match(rejection() ?? "", /^\d{6,} of 300000 bytes are in use, and the write does not fit$/);
+  assert.match(
+    rejection() ?? "",
+    /^\d{6,} of 300000 bytes are in use, and the write does not fit$/,
+  );
 });
 
 test("a prefix with a quota keeps its node, however many others there are", () => {
