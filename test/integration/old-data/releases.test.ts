@@ -100,7 +100,7 @@ class Fixture {
       log: undefined,
     });
     await member.start();
-    const root = new Client({ endpoints: [endpoint], username: "root", password: "secret" });
+    const root = clientOf(endpoint, "root", "secret");
     try {
       // The client would retry forever if the member stopped, for example because of corruption.
       await within(use(root, endpoint), `the member on ${dataDir} to respond`);
@@ -109,6 +109,12 @@ class Fixture {
       await member.stop();
     }
   }
+}
+
+function clientOf(endpoint: string, username: string, password: string): Client {
+  // This member runs from source, so its first login can exceed the default 2 s on a busy host.
+  // `withMember` limits the total time instead.
+  return new Client({ endpoints: [endpoint], username, password, dialTimeoutMs: 0 });
 }
 
 async function read(client: Client, key: string, revision = 0): Promise<string | undefined> {
@@ -139,7 +145,7 @@ async function assertContents(root: Client, endpoint: string): Promise<void> {
     quotas.map(({ prefix, maxBytes, maxKeys, keys }) => [text(prefix), maxBytes, maxKeys, keys]),
     [["/limited/", 1 << 20, 1, 1]],
   );
-  const app = new Client({ endpoints: [endpoint], username: "app", password: "password" });
+  const app = clientOf(endpoint, "app", "password");
   try {
     assert.equal(await read(app, "/app/last"), "yes");
     await assert.rejects(read(app, "/limited/1"), { message: /permission denied/ });
