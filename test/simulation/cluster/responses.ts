@@ -147,7 +147,8 @@ function mayExceedReadLimit({ field, error }: Expected): boolean {
 
 /** A prefix quota may reject a put only if the usage plus all puts in flight reaches the limit. */
 function checkQuotaError({ name, requestId }: SentRequest, { message }: RpcError): void {
-  const [, used, limit, unit] = /exceeded: (\d+) of (\d+) (keys|bytes)/.exec(message) ?? [];
+  const pattern = /exceeded: (\d+) of (\d+) (keys|bytes are in use, and the write does not fit)$/;
+  const [, used, limit, unit] = pattern.exec(message) ?? [];
   const pending = MAX_PENDING_PUTS * (unit === "keys" ? 1 : MAX_PUT_BYTES);
   const isFull = requestId === undefined && Number(used) + pending >= Number(limit);
   require(isFull, "a quota rejects writes only when it is full", () => `${name}: ${message}`);
