@@ -7,29 +7,30 @@ import { deleteRecords } from "./record-deletion.ts";
 
 const RECORDS = 10_000;
 
-/** Deletes records that each fill a leaf, with a cache miss in one of `missEvery` attempts. */
-function runDeletion(missEvery: number): { waitCount: number; maxStepAttempts: number } {
+/** Deletes records that each fill a leaf. `misses` selects the attempts with a cache miss. */
+function runDeletion(misses: (attempt: number) => boolean) {
   const deletions = new DeletedRecords();
   for (let main = 1; main <= RECORDS; main++) deletions.add(main, 0, false, /* checksum */ main);
   let stepAttempts = 0;
-  let hadMiss = false;
+  let stepMisses = 0;
   const tx = {
     nodesTouched: 0,
     tryNonBlocking(attempt: () => void): boolean {
       stepAttempts++;
-      const isMiss = ++tx.nodesTouched % missEvery === 0;
-      if (isMiss) hadMiss = true;
+      const isMiss = misses(++tx.nodesTouched);
+      if (isMiss) stepMisses++;
       else attempt();
       return !isMiss;
     },
   };
   const tree: Pick<Tree, "deleteLeaf"> = { deleteLeaf: () => 1 };
   const sums = { records: (RECORDS * (RECORDS + 1)) / 2, metadata: 0 };
-  const result = { waitCount: 0, maxStepAttempts: 0 };
+  const result = { waitCount: 0, maxStepAttempts: 0, maxStepMisses: 0 };
   for (const _ of deleteRecords(tx as Tx, tree as Tree, deletions, sums)) {
-    if (hadMiss) result.waitCount++;
+    if (stepMisses > 0) result.waitCount++;
+    result.maxStepMisses = Math.max(result.maxStepMisses, stepMisses);
     result.maxStepAttempts = Math.max(result.maxStepAttempts, stepAttempts);
-    hadMiss = false;
+    stepMisses = 0;
     stepAttempts = 0;
   }
   assert.equal(sums.records, 0, "every record is deleted once");
@@ -37,11 +38,16 @@ function runDeletion(missEvery: number): { waitCount: number; maxStepAttempts: n
 }
 
 test("cached records are deleted in short steps", () => {
-  assert.deepEqual(runDeletion(Infinity), { waitCount: 0, maxStepAttempts: 1 });
+  assert.equal(runDeletion(() => false).maxStepAttempts, 1);
 });
 
 test("scattered cache misses cost less than one wait per 100 records", () => {
-  const { waitCount, maxStepAttempts } = runDeletion(20);
+  const { waitCount, maxStepAttempts } = runDeletion((attempt) => attempt % 20 === 0);
   assert.ok(waitCount < RECORDS / 100, `${waitCount} waits`);
   assert.ok(maxStepAttempts < 200, `${maxStepAttempts} attempts in one step`);
+});
+
+test("a cold database is fetched in concurrent groups of a limited size", () => {
+  const { waitCount, maxStepMisses } = runDeletion((attempt) => attempt <= 640);
+  assert.deepEqual({ waitCount, maxStepMisses }, { waitCount: 10, maxStepMisses: 64 });
 });
