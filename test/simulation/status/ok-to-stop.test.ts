@@ -28,11 +28,7 @@ const FAULTS: Readonly<Record<string, (cluster: TestCluster, at: number, peer: n
   },
   freeze: (cluster, at) => cluster.node(at).machine.pause(1e6),
   hangDisk: (cluster, at) => cluster.diskOf(at).hang(),
-  dropAppends: (cluster, at) => {
-    // A leader receives no appends, so this fault would begin only when it steps down. That can be
-    // after the check, which the property excludes.
-    if (cluster.node(at).member !== cluster.leader) dropMessages(cluster, at, MessageType.MsgApp);
-  },
+  dropAppends: (cluster, at) => dropMessages(cluster, at, MessageType.MsgApp),
   isolate: ({ world }, at) => world.network.isolate(BigInt(at)),
   cutOneWay: ({ world }, at, peer) => world.network.cut(BigInt(at), BigInt(peer)),
   cutLink: ({ world }, at, peer) => world.network.partition([BigInt(at)], [BigInt(peer)]),
@@ -113,7 +109,11 @@ test("stopping an approved member never costs the quorum", async (t) => {
     const faults = numbers
       .filter(() => random.oneIn(3))
       .map((at) => {
-        const name = random.pick(Object.keys(FAULTS));
+        // A leader receives no appends, so dropping them would take effect only when it steps down.
+        // That can be after the check, which the property excludes.
+        const isLeader = cluster.node(at).member === cluster.leader;
+        const names = Object.keys(FAULTS).filter((name) => !isLeader || name !== "dropAppends");
+        const name = random.pick(names);
         const peer = random.pick(numbers.filter((other) => other !== at));
         FAULTS[name]!(cluster, at, peer);
         return `${name} m${at} (m${peer})`;
