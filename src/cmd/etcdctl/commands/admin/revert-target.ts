@@ -111,7 +111,7 @@ export async function withTarget(
     progress.end();
     if (error instanceof Exit) throw error;
     const reasons = [...(live ? [live.unavailable] : []), errorText(error)];
-    throw new Exit(ExitCode.Error, reasons.join(", and the backups cannot be used: "));
+    throw new Exit(ExitCode.Error, reasons.join(", and the backups were not used: "));
   }
 }
 
