@@ -1,4 +1,4 @@
-// Mutants that bring back bugs in which an automatic action made an incident worse. Most use
+// Mutants that bring back bugs in which an automatic action made an incident worse. Many use
 // no plan overrides, so the number of seeds that they survive measures the swarm itself. Each names
 // the violation that must detect it. The regression tests are next to the fixes.
 
@@ -19,6 +19,7 @@ import { Compactor } from "../../../src/server/maintenance/compactor.ts";
 import { Members } from "../../../src/state/members.ts";
 import { RevisionPins } from "../../../src/state/mvcc/pins.ts";
 import { Store } from "../../../src/storage/store.ts";
+import type { FaultKind, PlanOverrides } from "../cluster/swarm.ts";
 import type { Mutant } from "./mutants.ts";
 import { combine, replace, replaceGetter } from "./replace.ts";
 
@@ -27,6 +28,13 @@ function* returning<T>(value: T): Task<T> {
   yield* [];
   return value;
 }
+
+/** For a fault whose preconditions the swarm meets only once in hundreds of seeds. */
+const onlyFault = (kind: FaultKind): PlanOverrides => ({
+  members: 3,
+  without: ["members", "long"],
+  faults: [kind],
+});
 
 const forgetCopies = (): (() => void) =>
   replace(Provenance.prototype, "recordCopy", () => () => {});
@@ -104,23 +112,26 @@ export const automationMutants: readonly Mutant[] = [
   {
     name: "counts a quarantined member as a copy in a removal",
     violates: /^a removal leaves a majority of usable copies/,
+    overrides: onlyFault("removalDuringRepair"),
     inject: () =>
       replace(ReconfigCheck.prototype, "checkRemovalCopies", () => () => returning(undefined)),
   },
   {
     name: "starts on a cloned disk",
     violates: /^a data directory belongs to one host/,
+    overrides: onlyFault("clone"),
     inject: () => replace(Ownership.prototype, "claim", () => () => {}),
   },
   {
     name: "stays down after a late mount",
     violates: /has stopped permanently, but no operator has removed it/,
+    overrides: onlyFault("lateMount"),
     inject: () => replace(Members.prototype, "isEvicted", () => () => false),
   },
   {
     name: "lets a dead learner block later joins",
     violates: /^every host joins without an operator.*max-learners/,
-    overrides: { members: 3, without: ["members", "long"], faults: ["deadLearner"] },
+    overrides: onlyFault("deadLearner"),
     inject: () => replace(JoinService.prototype, "isDeadLearner", () => () => false),
   },
   {

@@ -297,6 +297,7 @@ export const mutants: readonly Mutant[] = [
   },
   {
     name: "accepts a torn entry at the end of the WAL",
+    overrides: { members: 3, without: ["long"], faults: ["crash", "slowDisk"], faultEveryMs: 200 },
     inject: () => replace(Wal, "openSteps", openWithTornEntry),
   },
   {
