@@ -8,6 +8,7 @@ import { run } from "./run.ts";
 const VERSIONS = {
   coredns: "1.8.4",
   "docker-compose": "5.5.1",
+  etcd: "3.4.16",
   // Only for the kubelet and kubeadm tests. The others build a newer version (stock.ts).
   "kubernetes-client": "1.34",
   "kubernetes-helm": "4.2.0",

@@ -15,6 +15,7 @@ import { basename, dirname, join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { parseArgs } from "node:util";
 import { ETCD_VERSION } from "../src/base/etcd-version.ts";
+import { condaBinaries } from "./conda.ts";
 import { ROOT, stockDirectory } from "./paths.ts";
 import { run } from "./run.ts";
 
@@ -25,6 +26,8 @@ type StockSet =
   | "3.6"
   | "3.6.0"
   | "3.5"
+  | "3.5.16"
+  | "3.5.1"
   | "h2spec"
   | "clients"
   | "parity-clients"
@@ -56,10 +59,11 @@ const SETS: Readonly<Record<StockSet, SetDefinition>> = {
     },
   },
   3.6: { folder: "stock/v36", packages: { etcd: "go.etcd.io/etcd/server/v3" } },
-  // The oldest release that can share a cluster with Quorate. Only full test runs build it.
+  // Releases that users migrate from. Only full test runs build them.
   "3.6.0": { folder: "stock/v360", packages: { etcd: "go.etcd.io/etcd/server/v3" } },
-  // Only for test/integration/old-data/record.ts.
   3.5: { folder: "stock/v35", packages: { etcd: "go.etcd.io/etcd/server/v3" } },
+  "3.5.16": { folder: "stock/v3516", packages: { etcd: "go.etcd.io/etcd/server/v3" } },
+  "3.5.1": { folder: "stock/v351", packages: { etcd: "go.etcd.io/etcd/server/v3" } },
   h2spec: { folder: "h2spec", packages: { h2spec: "github.com/summerwind/h2spec/cmd/h2spec" } },
   clients: { folder: "go", packages: { go: "quorate/test/compat/go" } },
   "parity-clients": {
@@ -161,6 +165,15 @@ export function stockBinaries(set: StockSet): Record<string, string> {
     rmSync(partial, { recursive: true, force: true });
   }
   return paths;
+}
+
+/** An etcd release that tests can run. A minor version stands for its pinned patch release. */
+export type EtcdRelease = Extract<StockSet, `3.${string}`> | "3.4";
+
+/** Returns the path of a release's `etcd`, after building or installing it if necessary. */
+export function etcdBinary(release: EtcdRelease): string {
+  // The tags of 3.4 are not valid Go module versions, so it comes from conda-forge.
+  return release === "3.4" ? join(condaBinaries("etcd"), "etcd") : stockBinaries(release).etcd!;
 }
 
 function main(): void {
