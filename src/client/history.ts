@@ -100,7 +100,7 @@ export function revertCommandText(
 export function historyEndText(compactRevision: number): string {
   return compactRevision === 0
     ? "There are no earlier changes."
-    : `Any earlier changes are lost, because the history was compacted at revision ${compactRevision}.`;
+    : `The history was compacted at revision ${compactRevision}, so only a backup can have earlier changes.`;
 }
 
 /** Yields the responses of `replay` for all of the history that has not been compacted. */

@@ -1,11 +1,13 @@
-// The times that `etcdctl history` shows. test/compat/history.test.ts covers the events.
+// The times and commands that `etcdctl history` shows. test/compat/history.test.ts has the rest.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { run } from "../../../../../test/support/fake-etcdctl.ts";
 import { bytes } from "../../../../client/rpc/bytes.ts";
 import {
+  decodeChangesRequest,
   decodeRevisionAtRequest,
+  encodeChangesResponse,
   encodeRevisionAtResponse,
 } from "../../../../wire/generated/messages/quorate.ts";
 import {
@@ -50,4 +52,25 @@ test("a change is dated by the samples around it, unless the member has not seen
   ]);
   const { after, before } = JSON.parse((await history("-w=json")).out).events[1];
   assert.deepEqual([after, before], ["2026-01-31T12:00:00.000Z", "2026-01-31T12:00:10.000Z"]);
+});
+
+test("the printed command undoes a whole burst of deletions, even beyond --limit", async () => {
+  // One key was deleted at revision 10, and an hour later, 150 more at every second revision.
+  const deletions = Array.from({ length: 151 }, (_, at) => {
+    const afterUnixMs = at === 0 ? NOON_MS - 3600_000 : NOON_MS + 1000 * at;
+    const time = { afterUnixMs, beforeUnixMs: afterUnixMs + 1000 };
+    return { revision: 10 + 2 * at, deletes: 1, time, firstKey: bytes("/registry/pods/a/b") };
+  }).reverse();
+  const { out } = await run(["history", "--prefix", "/registry/", "--deletes"], {
+    respond({ message }) {
+      const { revision, limit } = decodeChangesRequest(message);
+      const found = deletions.filter((row) => revision === 0 || row.revision <= revision);
+      const changes = found.slice(0, limit || 1000);
+      return encodeChangesResponse({ changes, more: changes.length < found.length });
+    },
+  });
+  assert.deepEqual(out.match(/^To undo.*\n.*/gm), [
+    "To undo 150 deletions at revisions 12 to 310, and any later ones:\n  etcdctl revert /registry/ --to-revision 11 --only restore",
+  ]);
+  assert.match(out, /--kubernetes-namespace/);
 });

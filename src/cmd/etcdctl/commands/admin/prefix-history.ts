@@ -1,9 +1,12 @@
 // `etcdctl history --prefix`: the revisions that changed a prefix, and how to revert them.
 
+import { countOf } from "../../../../base/english.ts";
 import { bytesOf } from "../../../../cli/byte-text.ts";
 import { historyEndText, revertCommandText } from "../../../../client/history.ts";
 import { prefixEnd } from "../../../../client/rpc/key-range.ts";
 import {
+  type ChangesRequestInit,
+  type ChangesResponse,
   ChangesResponse_DESCRIPTOR,
   type RevisionChanges,
 } from "../../../../wire/generated/messages/quorate.ts";
@@ -14,6 +17,12 @@ import { keyText } from "./maintenance.ts";
 import { approximateTimeText } from "./time-text.ts";
 
 const HEADERS = ["revision", "time", "puts", "deletes", "first key"];
+/** Deletions this close belong to one burst. Kubernetes gives a pod 30 s to terminate. */
+const BURST_GAP_MS = 30_000;
+/** Bounds the search for the start of a burst, because each page of 1,000 scans the prefix. */
+const MAX_BURST_PAGES = 5;
+const NAMESPACE_HINT = `These commands do not undo "kubectl delete namespace". That needs --kubernetes-namespace and --to-time:
+  etcdctl runbook accidental-delete`;
 
 interface Options {
   readonly upTo: number;
@@ -27,8 +36,13 @@ export async function showPrefixHistory(
   { upTo, limit, deletesOnly }: Options,
 ): Promise<void> {
   const range = { key: bytesOf(prefix || "\0"), rangeEnd: prefixEnd(bytesOf(prefix)) };
-  const response = await queryWithFailover(session, (admin) =>
-    admin.changes({ ...range, revision: upTo, limit, deletesOnly }, session.callOptions),
+  const list = (request: ChangesRequestInit): Promise<ChangesResponse> =>
+    queryWithFailover(session, (admin) =>
+      admin.changes({ ...range, ...request }, session.callOptions),
+    );
+  const response = await list({ revision: upTo, limit, deletesOnly });
+  const hints = await revertHints(prefix, response, (revision) =>
+    list({ revision, deletesOnly: true }),
   );
   const { changes, more, compactRevision } = response;
   const rows = changes.map(({ revision, time, puts, deletes, firstKey }) => [
@@ -51,19 +65,89 @@ export async function showPrefixHistory(
         ? `${table(HEADERS, rows)}\n`
         : `The history has no ${deletesOnly ? "deletions" : "changes"} under this prefix.\n`,
       `${ending}\n`,
-      ...notableChanges(changes).map((change) => revertHint(prefix, change)),
+      ...hints.map((hint) => `\n${hint}\n`),
     ]),
   });
 }
 
-/** Returns the latest and the largest deletion, or else the latest change. */
-function notableChanges(changes: readonly RevisionChanges[]): RevisionChanges[] {
-  const deletions = changes.filter(({ deletes }) => deletes > 0);
-  if (deletions.length === 0) return changes.slice(0, 1);
-  return [...new Set([deletions[0]!, deletions.toSorted((a, b) => b.deletes - a.deletes)[0]!])];
+/**
+ * Returns the commands that undo the latest burst of deletions, the largest burst and the largest
+ * single deletion, or else the latest change. Tools such as kubectl delete one key per revision.
+ */
+async function revertHints(
+  prefix: string,
+  listed: ChangesResponse,
+  listDeletions: (upTo: number) => Promise<ChangesResponse>,
+): Promise<string[]> {
+  const hint = (action: string, first: RevisionChanges): string =>
+    `To ${action}:\n  ${revertCommandText(prefix, first)}`;
+  const deletions = listed.changes.filter(({ deletes }) => deletes > 0);
+  if (deletions.length === 0) {
+    return listed.changes
+      .slice(0, 1)
+      .map((latest) =>
+        hint(`undo the changes made at revision ${latest.revision} and later`, latest),
+      );
+  }
+  // The oldest listed burst may have begun before the list does.
+  let bursts = burstsOf(deletions);
+  const listedCount = bursts.length;
+  let page = listed;
+  const isCutOff = (): boolean => page.more && bursts.length === listedCount;
+  for (let count = 0; count < MAX_BURST_PAGES && isCutOff(); count++) {
+    page = await listDeletions(page.changes.at(-1)!.revision - 1);
+    bursts = burstsOf([...bursts.flat(), ...page.changes]);
+  }
+  const largest = (candidates: Burst[]): Burst[] =>
+    candidates
+      .filter((burst) => sizeOf(burst) > 1)
+      .sort((a, b) => sizeOf(b) - sizeOf(a))
+      .slice(0, 1);
+  const notable = [
+    bursts[0]!,
+    ...largest(bursts.slice(0, listedCount)),
+    ...largest(deletions.map((one) => [one])),
+  ];
+  const hints = notable
+    .filter((burst, at) => notable.findIndex((other) => other.at(-1) === burst.at(-1)) === at)
+    .map((burst) => {
+      const [first, last] = [burst.at(-1)!, burst[0]!];
+      const revisions =
+        first === last
+          ? `revision ${first.revision}`
+          : `revisions ${first.revision} to ${last.revision}`;
+      const text = hint(
+        `undo ${countOf(sizeOf(burst), "deletion")} at ${revisions}, and any later ones`,
+        first,
+      );
+      return isCutOff() && burst === bursts.at(-1)
+        ? `${text}\nThe deletions may have begun earlier. To check, use --rev=${first.revision - 1}.`
+        : text;
+    });
+  const isKubernetes = deletions.some(({ firstKey }) =>
+    /^\/registry\/|\/namespaces\/[^/]+$/.test(keyText(firstKey)),
+  );
+  return isKubernetes ? [...hints, NAMESPACE_HINT] : hints;
 }
 
-function revertHint(prefix: string, change: RevisionChanges): string {
-  const action = change.deletes > 0 ? "restore the keys deleted" : "undo the changes made";
-  return `\nTo ${action} at revision ${change.revision} and later:\n  ${revertCommandText(prefix, change)}\n`;
+/** Newest first, and never empty. */
+type Burst = RevisionChanges[];
+
+function burstsOf(deletions: readonly RevisionChanges[]): Burst[] {
+  const bursts: Burst[] = [];
+  for (const [at, deletion] of deletions.entries()) {
+    if (at > 0 && isSameBurst(deletion, deletions[at - 1]!)) bursts.at(-1)!.push(deletion);
+    else bursts.push([deletion]);
+  }
+  return bursts;
+}
+
+function isSameBurst(older: RevisionChanges, newer: RevisionChanges): boolean {
+  // A member knows no times from before its startup.
+  if (!older.time?.afterUnixMs || !newer.time) return newer.revision === older.revision + 1;
+  return newer.time.afterUnixMs - older.time.beforeUnixMs <= BURST_GAP_MS;
+}
+
+function sizeOf(burst: Burst): number {
+  return burst.reduce((sum, { deletes }) => sum + deletes, 0);
 }
