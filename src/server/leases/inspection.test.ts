@@ -150,3 +150,15 @@ test("only a bounded number of scans of leases or clients run concurrently", () 
     assert.equal(calls.at(-1)!.error, Errors.RequestTooManyRequests);
   }
 });
+
+test("a client that any older key under the lock's name blocks is not the holder", () => {
+  const { send, put, grant, inspect } = start();
+  put("job/config", 0n);
+  grant(1n, 600, "db/users/1");
+  grant(2n, 600, "db/2");
+  grant(3n, 600, "job/3");
+  const positions = () => inspect().contenders.map((row) => `${latin1(row.name)} ${row.position}`);
+  assert.deepEqual(positions(), ["db 1", "db/users 0", "job 1"]);
+  send(Paths.KV.DeleteRange, encodeDeleteRangeRequest({ key: latin1Bytes("job/config") }));
+  assert.equal(positions()[2], "job 0");
+});

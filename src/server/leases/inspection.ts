@@ -10,7 +10,7 @@ import { latin1 } from "../../base/latin1.ts";
 import { minOf } from "../../base/lists.ts";
 import { TopList } from "../../base/top-list.ts";
 import type { Lease } from "../../state/lease/leases.ts";
-import { findAcquisition } from "../../state/mvcc/range-history.ts";
+import { findAcquisition, hasOlderKey } from "../../state/mvcc/range-history.ts";
 import { endsWithLease } from "../../state/mvcc/space-usage.ts";
 import type { State } from "../../state/state.ts";
 import type { LeaseObservation, LeaseReport } from "../../wire/generated/messages/peer.ts";
@@ -90,8 +90,12 @@ export function* selectLeases(
   const queue = lockKeys.take();
   const timeOf = revisionTimes();
   for (const [at, { name, created, match }] of queue.entries()) {
-    const position = queue[at - 1]?.name === name ? contenders[at - 1]!.position + 1 : 0;
     const range = { from: `${name}/`, to: `${name}0` };
+    // A lock waits for every older key under its name, even an ordinary key or another lock's.
+    const position =
+      queue[at - 1]?.name === name
+        ? contenders[at - 1]!.position + 1
+        : Number(yield* hasOlderKey(mvcc, range, created));
     const revision = position === 0 ? yield* findAcquisition(mvcc, range, created) : created;
     contenders.push({
       name: reportedKey(name),

@@ -119,6 +119,21 @@ export function* listChanges(store: Store, query: ChangesQuery): Steps<ChangeCou
     .flatMap((revision) => (revision > store.compactRevision ? rows.get(revision)! : []));
 }
 
+/** Reports whether a key in the range was created before `created`, which blocks a lock. */
+export function* hasOlderKey({ index }: Store, range: KeyRange, created: number): Steps<boolean> {
+  const { history } = index;
+  const slots = new Uint32Array(MAX_SCANNED_KEYS_PER_STEP);
+  const isOlder = (slot: number) =>
+    history.findNewest(slot) && history.foundCreateRevision < created;
+  for (let { from } = range; ; ) {
+    const count = index.collect(from, range.to, slots, slots.length);
+    const isFound = slots.subarray(0, count).some(isOlder);
+    if (count > 0) from = `${index.keyOf(slots[count - 1]!)}\0`;
+    yield STEP_US;
+    if (isFound || count < slots.length) return isFound;
+  }
+}
+
 /**
  * Returns the revision at which the key that was created at `created` became the oldest in its
  * range, which is when it acquired its lock. Returns undefined if that has been compacted.

@@ -30,7 +30,8 @@ so it is "unknown" if the member that served the client has restarted, is down o
 
 Locks are recognized by their keys, NAME/LEASE-ID, as etcd's libraries create them. A lock that is a
 single key, such as Patroni's, is listed with the leases. If the handover of a lock has been compacted,
-SINCE shows when its holder requested it. "before" means that the member has no earlier record of time.`,
+SINCE shows when its holder requested it. "before" means that the member has no earlier record of time.
+A lock that has waiters but no holder is blocked by some other, older key under NAME/.`,
   prepare(flags) {
     const limit = flags.unsigned("limit", 20n, "maximum number of rows per table, up to 1000");
     return async (session, args) => {
