@@ -118,7 +118,10 @@ export class ObservedUnaryCall extends ObservedCall<UnaryCall> implements UnaryC
   }
 }
 
-export class ObservedStreamCall extends ObservedCall<StreamCall> implements StreamCall {
+/** Requires the optional members too, so that the compiler rejects a decorator that drops one. */
+type ForwardedStreamCall = Required<Omit<StreamCall, "sendMessageChunks" | "onEffect">>;
+
+export class ObservedStreamCall extends ObservedCall<StreamCall> implements ForwardedStreamCall {
   readonly sendMessageChunks?: (chunks: readonly Uint8Array[], sizeBytes: number) => void;
   readonly #onMessage: ((bytes: Uint8Array, start: number, end: number) => void) | undefined;
   /** The bounds in `buffer` of the message that was reserved last. */
@@ -127,7 +130,7 @@ export class ObservedStreamCall extends ObservedCall<StreamCall> implements Stre
 
   /**
    * `onMessage` sees each response message before it is sent, except for those sent with
-   * `sendMessageChunks`.
+   * `sendMessageChunks` or `trySendParts`.
    */
   constructor(
     inner: StreamCall,
@@ -143,6 +146,14 @@ export class ObservedStreamCall extends ObservedCall<StreamCall> implements Stre
 
   get queuedBytes(): number {
     return this.inner.queuedBytes;
+  }
+
+  get queuedAtMs(): number | undefined {
+    return this.inner.queuedAtMs;
+  }
+
+  trySendParts(parts: readonly Uint8Array[], sizeBytes: number): boolean {
+    return this.inner.trySendParts?.(parts, sizeBytes) ?? false;
   }
 
   override reserve(sizeBytes: number): number {

@@ -76,7 +76,6 @@ export class KvService {
     const member = this.#member;
     const { admission } = member;
     if (error !== null) {
-      admission.recordWrite(call, RequestField.Put, end - start);
       admission.recordRejectedWrite(call);
       call.fail(error);
       return;

@@ -296,3 +296,9 @@ test("against an etcd server, every command reports that it requires Quorate", a
     assert.match(plainErrors(ran), /^Error: this command requires a Quorate server /);
   }
 });
+
+test("top does not wait for a frozen endpoint", async () => {
+  const { code, out } = await runWithFirstEndpoint({ respond: () => new Promise(() => {}) }, "top");
+  assert.equal(code, 0);
+  assert.match(out, /revisions\/s/);
+});

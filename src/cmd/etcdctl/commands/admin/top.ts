@@ -23,20 +23,24 @@ import type {
   PrefixUsage,
   UsageResponse,
 } from "../../../../wire/generated/messages/quorate.ts";
+import { Code } from "../../../../wire/status.ts";
 import { ESCAPE } from "../../../common/console.ts";
 import { badArguments } from "../../../common/exit.ts";
 import { tableView, type View } from "../../../common/printers.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
 import { dbSizeText, findingText } from "./du.ts";
 import {
+  codeOf,
   type EndpointClient,
   endpointClients,
   failureText,
-  queryAll,
   queryAny,
 } from "./endpoints.ts";
 import { keyText, rateText } from "./maintenance.ts";
 
+/** These bound how long a frozen member delays each sample. */
+const DIRECT_WAIT_MS = 250;
+const RELAY_TIMEOUT_MS = 1500;
 const MAX_ROWS = 12;
 const MAX_CLIENT_ROWS = 20;
 const PREFIX_HEADERS = ["revisions/s", "written/s", "live", "history", "keys", "prefix"];
@@ -63,25 +67,34 @@ async function sample(
   endpoints: readonly EndpointClient[],
   prefix: string,
 ): Promise<Sample> {
+  const members = new Map<bigint, ActivityResponse>();
   // The queries run concurrently, because the first sample has to connect to each endpoint.
-  const [{ client: source, response: usage }, direct] = await Promise.all([
-    queryAny(session, endpoints, (admin) =>
-      admin.usage({ prefix: bytesOf(prefix), depth: 0 }, session.callOptions),
-    ),
-    queryAll(session, endpoints, (admin) => admin.activity({}, session.callOptions)),
-  ]);
-  const members = new Map([...direct.values()].map((one) => [one.header?.memberId ?? 0n, one]));
+  const direct = endpoints.map(async (endpoint) => {
+    const response = await endpoint.call((admin) => admin.activity({}, session.callOptions));
+    members.set(response.header?.memberId ?? 0n, response);
+    return response;
+  });
+  const settled = Promise.allSettled(direct);
+  const { client: source, response: usage } = await queryAny(session, endpoints, (admin) =>
+    admin.usage({ prefix: bytesOf(prefix), depth: 0 }, session.callOptions),
+  );
+  const { memberIds } = await Promise.any(direct).catch(() => direct[endpoints.indexOf(source)]!);
+  if (endpoints.length > 1) await Promise.race([settled, session.deps.sleep(DIRECT_WAIT_MS)]);
+  // The remaining members are queried through the one that has responded.
   const errors: string[] = [];
-  // Members that are not among the endpoints are queried through one that is.
-  const [relay, { memberIds }] = [...direct][0]!;
+  const options = session.globals.commandTimeoutNs.changed
+    ? session.callOptions
+    : { timeoutMs: RELAY_TIMEOUT_MS };
   const fetch = async (memberId: bigint): Promise<void> => {
     try {
-      members.set(
-        memberId,
-        await relay.call((admin) => admin.activity({ memberId }, session.callOptions)),
-      );
+      members.set(memberId, await source.call((admin) => admin.activity({ memberId }, options)));
     } catch (error) {
-      errors.push(failureText(error).replace(/^.*etcdserver: /, ""));
+      if (members.has(memberId)) return;
+      errors.push(
+        codeOf(error) === Code.DeadlineExceeded
+          ? `member ${memberId.toString(16)} is not responding`
+          : failureText(error).replace(/^.*etcdserver: /, ""),
+      );
     }
   };
   await Promise.all(memberIds.filter((id) => !members.has(id)).map(fetch));
@@ -241,7 +254,7 @@ A client is identified by its user, the common name of its certificate, its addr
 The table has the connected or active clients that rank highest in any column. With -w json, each
 refresh is one line, which also has totals and clients that have left.
 
-  REJECTED/S       writes rejected by a quota, a request limit or a throttle
+  REJECTED/S       writes denied, or rejected by a quota, a limit or a throttle; not part of WRITES/S
   WATCH LAG        the age and size of the events that are waiting for the client to read them, and
                    the revisions that have not been queued yet. Events that the client's library has
                    buffered count as read, and etcd's Go client buffers without limit.
