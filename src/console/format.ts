@@ -46,8 +46,7 @@ export function formatTimeWindow(window: TimeWindow, nowMs: number): string {
   return timeWindowText(fromMs, toMs, (unixMs) => formatTimestamp(unixMs, nowMs));
 }
 
-/** Capitalizes `text`, unless it starts with one of `names`, which are case-sensitive. */
-export function capitalize(text: string, names: readonly string[] = []): string {
-  const startsWithName = names.some((name) => text.startsWith(`${name} `));
-  return startsWithName ? text : text.charAt(0).toUpperCase() + text.slice(1);
+/** Not for text that can start with a name, because names are case-sensitive. */
+export function capitalize(text: string): string {
+  return text.charAt(0).toUpperCase() + text.slice(1);
 }

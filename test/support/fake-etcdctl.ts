@@ -27,6 +27,7 @@ export interface FakeSetup {
   /** Lets the command run on a simulated clock. */
   readonly time?: Pick<CtlDeps, "sleep" | "nowMs">;
   readonly isInputTerminal?: boolean;
+  readonly isOutputTerminal?: boolean;
   readonly isStderrTerminal?: boolean;
 }
 
@@ -46,6 +47,7 @@ export interface RunResult {
 export async function run(words: readonly string[], setup: FakeSetup = {}): Promise<RunResult> {
   const console = new MemoryConsole(setup.stdin, setup.isStderrTerminal);
   console.isInputTerminal = setup.isInputTerminal ?? false;
+  console.isOutputTerminal = setup.isOutputTerminal ?? false;
   const clock = new SkippingClock();
   const connections: FakeConnection[] = [];
   const options: ClientOptions[] = [];
@@ -104,7 +106,7 @@ export class MemoryConsole implements Console {
   errors = "";
   #input: Buffer;
   isInputTerminal = false;
-  readonly isOutputTerminal = false;
+  isOutputTerminal = false;
   readonly isStderrTerminal: boolean;
 
   constructor(input: string | Uint8Array = "", isStderrTerminal = false) {

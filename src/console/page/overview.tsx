@@ -6,7 +6,7 @@ import { countOf, percentOf } from "../../base/english.ts";
 import { humanSize } from "../../base/human-size.ts";
 import { isWorking } from "../../wire/health-report.ts";
 import { alignSeries, recentSamples } from "../cluster-stats.ts";
-import { capitalize, formatCount, formatLatency, formatRounded } from "../format.ts";
+import { formatCount, formatLatency, formatRounded } from "../format.ts";
 import {
   type HealthReport,
   type MemberHealth,
@@ -270,18 +270,18 @@ function Members({ health: { members = [] } }: { readonly health: HealthReport }
   );
 }
 
-function Warnings({ health: { problems = [], members = [] } }: { readonly health: HealthReport }) {
+function Warnings({ health: { problems = [] } }: { readonly health: HealthReport }) {
   if (problems.length === 0) return null;
   return (
     <Card title={problems[0]!.severity === "NOTICE" ? "Notices" : "Needs attention"}>
       {problems.map((problem) => (
-        <Warning key={problem.summary} problem={problem} memberNames={members.map(memberName)} />
+        <Warning key={problem.summary} problem={problem} />
       ))}
     </Card>
   );
 }
 
-function Warning(props: { readonly problem: Problem; readonly memberNames: readonly string[] }) {
+function Warning(props: { readonly problem: Problem }) {
   const { severity, summary, details = [], checks = [], fixes = [], runbook } = props.problem;
   const commands: (readonly [label: string, command: string])[] = [
     ...checks.map((command) => ["Check", command] as const),
@@ -290,8 +290,7 @@ function Warning(props: { readonly problem: Problem; readonly memberNames: reado
   return (
     <article class="problem">
       <h3>
-        <Badge severity={severityOf(severity)}>{severity}</Badge>{" "}
-        {capitalize(summary, props.memberNames)}
+        <Badge severity={severityOf(severity)}>{severity}</Badge> {summary}
       </h3>
       <p>{details.join(" ")}</p>
       {commands.map(([label, command]) => (

@@ -161,4 +161,5 @@ test("the only member is approved only with --allow-single", async () => {
   const cluster = TestCluster.started({ size: 1 });
   assert.equal((await okToStop(cluster, ["m1"])).code, 1);
   assert.equal((await okToStop(cluster, ["m1", "--allow-single"])).code, 0);
+  assert.notEqual((await okToStop(cluster, ["m2", "--allow-single"])).code, 0);
 });

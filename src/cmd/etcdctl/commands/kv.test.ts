@@ -78,3 +78,9 @@ test("ls skips directory contents, and uses larger pages when there is nothing t
   assert.equal(flat.out.split("\n").length, 20_001);
   assert.ok(flat.calls.length <= 14, `${flat.calls.length} calls`);
 });
+
+test("ls neutralizes escape sequences on a terminal, and only there", async () => {
+  const respond = store(["a\x1b[2J"]);
+  assert.equal((await run(["ls"], { respond, isOutputTerminal: true })).out, "a?[2J\n");
+  assert.equal((await run(["ls"], { respond })).out, "a\x1b[2J\n");
+});

@@ -1,3 +1,4 @@
+import { printable } from "../../../base/printable.ts";
 import { bytesOf } from "../../../cli/byte-text.ts";
 import type { CommandBody } from "../../../cli/command.ts";
 import type { FlagSet } from "../../../cli/flag-set.ts";
@@ -475,7 +476,14 @@ line that ends with a slash, so the command is fast even on a large keyspace.`,
         : listed;
       session.show({
         ...rangeView(found),
-        simple: (style) => found.kvs.flatMap(({ key }) => [rawOrHex(key, style), "\n"]),
+        simple: (style) => {
+          // A script needs the exact key, but a terminal would execute its escape sequences.
+          const isExact = style.hex || !session.console.isOutputTerminal;
+          return found.kvs.flatMap(({ key }) => [
+            isExact ? rawOrHex(key, style) : printable(Buffer.from(key).toString()),
+            "\n",
+          ]);
+        },
       });
     };
   },

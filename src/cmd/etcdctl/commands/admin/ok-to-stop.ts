@@ -77,10 +77,10 @@ async function check(
   );
   const list = await Promise.any(lists).catch(({ errors }: AggregateError) => errorText(errors[0]));
   if (typeof list === "string") return { verdict: "no", reason: `failed to list members: ${list}` };
+  const target = memberNamed(list.members, nameOrId);
   if (allowsSingle && list.members.length === 1) {
     return { verdict: "yes", reason: "it is the only member, so clients will see an outage" };
   }
-  const target = memberNamed(list.members, nameOrId);
   if (target.isLearner) return { verdict: "yes", reason: "it is a learner" };
   const others = list.members.filter((member) => !member.isLearner && member !== target);
   const quorum = quorumOf(others.length + 1);
