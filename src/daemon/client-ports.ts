@@ -33,10 +33,8 @@ import type { AccessRules } from "../net/http1/web-requests.ts";
 import { defaultLimits } from "../net/limits.ts";
 import type { PeerMetrics } from "../net/peer/peer-metrics.ts";
 import type { PeerTlsOptions } from "../net/peer/peer-tls.ts";
-import { remoteAddressOf } from "../net/remote-address.ts";
 import { bindAll, type Listener } from "../net/server/listener.ts";
 import { ClientServer, type ClientServerOptions } from "../net/server/server.ts";
-import { commonNameOf } from "../net/tls/certificate-checks.ts";
 import type { ExpiryMonitor } from "../net/tls/expiry-monitor.ts";
 import type { HandshakeQueue } from "../net/tls/handshake-queue.ts";
 import { NOT_JOINED_ERROR } from "../server/admission/admission.ts";
@@ -365,19 +363,13 @@ export class ClientPorts {
       budget: this.bufferBudget,
       onClientCertificate: (socket: TLSSocket, certificate: X509Certificate) => {
         security.expiry.trackClient(socket, certificate);
-        this.#lockouts?.onAccepted({
-          credential: "certificate",
-          proof: certificate.fingerprint256,
-          identify: () => clientOf(remoteAddressOf(socket), commonNameOf(certificate)),
-        });
       },
-      onRejected: (rejected: RejectedConnection) => {
+      onRejected: (rejected: RejectedConnection, certificate: X509Certificate | undefined) => {
         this.#audit?.connectionRejected(rejected);
-        const { fingerprint: proof, remoteAddress, commonName, reason } = rejected;
-        this.#lockouts?.onRejected(
-          { credential: "certificate", proof, identify: () => clientOf(remoteAddress, commonName) },
-          reason,
-        );
+        const client = clientOf(rejected.remoteAddress, rejected.commonName);
+        // Anyone can fail a handshake, but a port scanner has no certificate from our CA.
+        if (certificate !== undefined && security.expiry.isKnownClient(certificate, client.address))
+          this.#lockouts?.onRejected("certificate", client, rejected.reason);
       },
     };
     const server = new ClientServer({ ...common, ...options });

@@ -155,7 +155,7 @@ export const PROBLEMS: Readonly<Record<ProblemCode, ProblemType>> = {
   "config-drift": risk(["NOTICE"], "config-drift"),
   /** Members and clients share a CA, so a client could act as a member. */
   "peer-port-admits-clients": risk(["NOTICE"], "certificates"),
-  /** A member keeps rejecting a client that it used to accept. */
+  /** A member keeps rejecting a client's certificate, its password or all of its requests. */
   "client-locked-out": risk(["NOTICE"], "locked-out-client"),
   /** A throttle is limiting or blocking a client. */
   "throttle-active": risk(["NOTICE"], "runaway-client"),

@@ -59,8 +59,6 @@ export interface RejectedConnection {
   readonly remoteAddress: string;
   /** The common name of the client's certificate; "" if the handshake failed before it was read. */
   readonly commonName: string;
-  /** The SHA-256 fingerprint of that certificate, whose key the client has proven to own, or "". */
-  readonly fingerprint: string;
   readonly reason: string;
 }
 

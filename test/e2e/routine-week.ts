@@ -266,7 +266,7 @@ try {
   // The events were noticed, so the silence is not that of a broken setup.
   assert.ok(notices.includes("EtcdClientCertificateExpiring"));
   const outputs = samples.map(({ output }) => output).join("");
-  for (const notice of ["is locked out", "self-signed certificate", "a throttle"]) {
+  for (const notice of ["was rejected repeatedly", "self-signed certificate", "a throttle"]) {
     assert.match(outputs, new RegExp(`^NOTICE .*${notice}`, "m"));
   }
 } finally {

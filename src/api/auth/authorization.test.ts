@@ -84,36 +84,20 @@ test("a user who has lost all access is locked out, despite logins and lease gra
   }
 });
 
-test("a user whose role has become read-only is locked out, although its reads succeed", () => {
+test("a reader whose writes are denied is not locked out, and the writes count as rejected", () => {
   const authMember = startMemberWithAuth();
-  const read = (): void =>
-    authMember.mustCall("ann", KV.Range, encodeRangeRequest({ key: bytes("a") }));
-  read();
   authMember.permit("ann", PermissionType.READ, ["a", "b"]);
+  authMember.addUser("bob", "bob-password", undefined, "root");
   const retry = (): void => {
-    read();
+    authMember.mustCall("ann", KV.Range, encodeRangeRequest({ key: bytes("a") }));
     assert.equal(authMember.put("ann", "a"), DENIED);
   };
-  assert.deepEqual(lockedOutAfter(authMember, 10, retry), ["ann"]);
-  authMember.permit("ann", PermissionType.READWRITE, ["a", "b"]);
-  assert.deepEqual(
-    lockedOutAfter(authMember, 1, () => authMember.put("ann", "a")),
-    [],
-  );
-});
-
-test("a user who keeps some access, or never had any, is not locked out", () => {
-  const authMember = startMemberWithAuth();
-  authMember.addUser("bob", "bob-password", undefined, "root");
-  authMember.logIn("bob", "bob-password");
-  authMember.permit("ann", PermissionType.READWRITE, ["x", "y"]);
-  assert.equal(authMember.put("ann", "x"), "");
-  authMember.mustCall("root", Auth.RoleRevokePermission, revokePermission("x", "y"));
-  assert.equal(authMember.put("ann", "a"), "");
-  const retry = (): void => {
-    for (const user of ["ann", "bob"]) assert.equal(authMember.put(user, "x"), DENIED);
-  };
+  const { clients } = authMember.served.member.usage;
+  const { totalWrites } = clients;
+  retry();
+  authMember.mustCall("root", Auth.UserDelete, encodeAuthUserDeleteRequest({ name: "bob" }));
   assert.deepEqual(lockedOutAfter(authMember, 20, retry), []);
+  assert.deepEqual([clients.totalWrites, clients.rejectedWrites], [totalWrites, 21]);
 });
 
 test("a deleted user who still has a valid certificate is locked out", () => {

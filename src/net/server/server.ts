@@ -19,7 +19,7 @@ import { every } from "../../io/every.ts";
 import type { Clock, Timer } from "../../io/io.ts";
 import { JobQueue } from "../../io/job-queue.ts";
 import { SharedBudget } from "../../io/shared-budget.ts";
-import type { ClientInfo, HttpHandler, MethodTable, RejectedConnection } from "../../wire/rpc.ts";
+import type { ClientInfo, HttpHandler, MethodTable } from "../../wire/rpc.ts";
 import { GrpcMetrics } from "../grpc/metrics.ts";
 import { GrpcService } from "../grpc/service.ts";
 import { Http1Server } from "../http1/server.ts";
@@ -65,7 +65,7 @@ export interface ClientServerOptions {
   /** The call metrics for `methods`. The gateway may record its calls in the same metrics. */
   readonly grpcMetrics?: GrpcMetrics | undefined;
   /** Called for each connection that is rejected during the TLS handshake. */
-  readonly onRejected?: ((rejected: RejectedConnection) => void) | undefined;
+  readonly onRejected?: TlsAcceptorOptions["onRejected"] | undefined;
   /** Called for each connection whose client certificate has been verified. */
   readonly onClientCertificate?: TlsAcceptorOptions["onClientCertificate"];
   /** With --listen-client-http-urls, those listeners serve "http" and the others serve "grpc". */
@@ -167,7 +167,7 @@ export class ClientServer {
             handshakes: options.handshakes ?? new HandshakeQueue(clock),
             onSecure: (socket) => this.#onSecure(socket),
             onClientCertificate: options.onClientCertificate,
-            onRejected: (rejected) => options.onRejected?.(rejected),
+            onRejected: options.onRejected ?? (() => {}),
           });
   }
 

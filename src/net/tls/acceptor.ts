@@ -55,7 +55,7 @@ export interface TlsAcceptorOptions {
     | ((socket: TLSSocket, certificate: X509Certificate) => void)
     | undefined;
   /** Called after a rejected connection has been logged. */
-  onRejected(rejected: RejectedConnection): void;
+  onRejected(rejected: RejectedConnection, certificate: X509Certificate | undefined): void;
 }
 
 /** Socket internals that Node's own TLS server uses but its types do not declare. */
@@ -266,8 +266,7 @@ export class TlsAcceptor {
     if (reason === "EOF") log.debug(text, allFields);
     else log.warn(text, allFields);
     const commonName = certificate === undefined ? "" : commonNameOf(certificate);
-    const fingerprint = certificate?.fingerprint256 ?? "";
-    this.#options.onRejected({ remoteAddress, commonName, fingerprint, reason });
+    this.#options.onRejected({ remoteAddress, commonName, reason }, certificate);
   }
 }
 

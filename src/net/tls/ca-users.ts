@@ -5,7 +5,7 @@
 import type { X509Certificate } from "node:crypto";
 import type { Socket } from "node:net";
 import type { Clock } from "../../io/io.ts";
-import { leadsTo, subjectText } from "./chains.ts";
+import { isSignedBy, leadsTo, subjectText } from "./chains.ts";
 
 /** Long enough to include a weekly job. */
 const REMEMBER_MS = 8 * 24 * 3600 * 1000;
@@ -46,7 +46,7 @@ export class CaUsers {
   /** Records a connection whose certificate has been verified against `bundle`. */
   track(socket: Socket, certificate: X509Certificate, bundle: readonly X509Certificate[]): void {
     const address = socket.remoteAddress?.replace(/^::ffff:/, "") ?? "a Unix socket";
-    const id = `${certificate.fingerprint256} ${address}`;
+    const id = idOf(certificate, address);
     const client = this.#connected.get(id) ??
       this.#disconnected.get(id) ?? {
         name: `${subjectText(certificate).slice(0, MAX_SUBJECT_LENGTH) || "no subject"} at ${address}`,
@@ -64,6 +64,11 @@ export class CaUsers {
       this.#disconnected.set(id, client);
       this.#forgetOldest();
     });
+  }
+
+  has(certificate: X509Certificate, address: string): boolean {
+    const id = idOf(certificate, address);
+    return this.#connected.has(id) || this.#disconnected.has(id);
   }
 
   /** Returns the clients that may depend on `ca`, most recently seen first. */
@@ -98,11 +103,24 @@ export class CaUsers {
   }
 }
 
-function signersOf(leaf: X509Certificate, bundle: readonly X509Certificate[]): X509Certificate[] {
+function idOf(certificate: X509Certificate, address: string): string {
+  return `${certificate.fingerprint256} ${address}`;
+}
+
+/** Returns the CAs of `bundle` to which a chain of signatures leads, regardless of expiry. */
+export function signersOf(
+  leaf: X509Certificate,
+  bundle: readonly X509Certificate[],
+): X509Certificate[] {
   const chain: X509Certificate[] = [];
   let next: X509Certificate | undefined = leaf;
-  for (; next !== undefined && chain.length < MAX_CHAIN_LENGTH; next = next.issuerCertificate) {
-    chain.push(next);
+  for (
+    let at = 0;
+    next !== undefined && at < MAX_CHAIN_LENGTH;
+    at++, next = next.issuerCertificate
+  ) {
+    // A client can append any certificate to its chain.
+    if (chain.length === 0 || isSignedBy(chain.at(-1)!, next)) chain.push(next);
   }
   return bundle.filter((ca) => leadsTo(chain, ca));
 }

@@ -15,7 +15,7 @@ import type { Socket } from "node:net";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Timer } from "../../io/io.ts";
-import { type CaClients, CaUsers } from "./ca-users.ts";
+import { type CaClients, CaUsers, signersOf } from "./ca-users.ts";
 import { isSignedBy, leadsTo, readCertificates, subjectText } from "./chains.ts";
 import { checkTlsFiles } from "./context.ts";
 import type { TlsOptions } from "./options.ts";
@@ -130,6 +130,14 @@ export class ExpiryMonitor {
     socket.once("close", () => {
       if (--client.connectionCount === 0) this.#clients.delete(key);
     });
+  }
+
+  /** Reports whether a trusted CA has signed the certificate, or had until the CA was retired. */
+  isKnownClient(certificate: X509Certificate, address: string): boolean {
+    return (
+      this.#caUsers.has(certificate, address) ||
+      signersOf(certificate, this.#bundleOf("client")).length > 0
+    );
   }
 
   /** Returns, for each file of each port, the certificate in use that expires first. */

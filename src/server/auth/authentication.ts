@@ -166,9 +166,12 @@ export class Authentication implements AuthStoreListener {
   recordAuthorization({ username }: AuthInfo, field: number, result: Authorization): void {
     if (username === "" || !KEY_REQUESTS.has(field)) return;
     const { lockouts } = this.#deps;
-    const kind = field === RequestField.Range ? "read" : "write";
-    if (result === null) lockouts.onPermitted(username, kind);
-    else if (result === Errors.PermissionDenied) lockouts.onDenied(username, kind, result.message);
+    if (result === null) lockouts.onPermitted(username);
+    else if (result === Errors.PermissionDenied) {
+      // Permissions belong to the user, so all of the user's hosts are affected.
+      const client = { user: username, certificateName: "", address: "", agent: "" };
+      lockouts.onRejected("permissions", client, result.message);
+    }
   }
 
   /**
@@ -256,10 +259,14 @@ export class Authentication implements AuthStoreListener {
       return;
     }
     this.#passwords.check(name, password, callerNetworkOf(call), (error) => {
-      this.#recordLogin(call, name, password, error);
       if (error !== null) {
         const fields = { user: name.slice(0, MAX_LOGGED_NAME_LENGTH), error: error.message };
         log.warn("invalid authentication was requested", fields);
+        // An overloaded member has not checked the password.
+        if (error !== Errors.RequestTooManyRequests) {
+          const client = identify({ ...call.clientInfo, agent: "" }, fields.user);
+          this.#deps.lockouts.onRejected("password", client, error.message);
+        }
         done(error);
         return;
       }
@@ -285,26 +292,6 @@ export class Authentication implements AuthStoreListener {
     });
   }
 
-  #recordLogin(
-    { clientInfo }: CallCredentials,
-    name: string,
-    password: string,
-    error: RpcError | null,
-  ): void {
-    // An overloaded member has not checked the password.
-    if (error === Errors.RequestTooManyRequests) return;
-    const client = identify({ ...clientInfo, agent: "" }, name);
-    // Recognize the client by its verified certificate if it has one, because that works even if
-    // the client starts to send a different password. Otherwise, recognize it by its password.
-    const proof =
-      clientInfo.commonName === ""
-        ? this.#passwords.digestOf(name, password)
-        : JSON.stringify(client);
-    const attempt = { credential: "password", proof, identify: () => client } as const;
-    if (error === null) this.#deps.lockouts.onAccepted(attempt);
-    else this.#deps.lockouts.onRejected(attempt, error.message);
-  }
-
   // AuthStoreListener methods, called on every member.
 
   loggedIn(name: string, token: string): void {
@@ -322,7 +309,6 @@ export class Authentication implements AuthStoreListener {
   }
 
   permissionsReduced(): void {
-    this.#deps.lockouts.onPermissionsReduced();
     this.#deps.onPermissionsReduced();
   }
 

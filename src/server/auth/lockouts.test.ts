@@ -1,51 +1,20 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { type Attempt, Lockouts, MAX_CREDENTIALS } from "./lockouts.ts";
+import { Lockouts, MAX_TRACKED_CLIENTS } from "./lockouts.ts";
 
-function attemptOf(proof: string, user = "app"): Attempt {
-  const client = { user, certificateName: "", address: "10.0.0.21", agent: "" };
-  return { credential: "password", proof, identify: () => client };
-}
-
-class Harness {
-  nowMs = 0;
-  readonly lockouts = new Lockouts({ monotonicMs: () => this.nowMs });
-
-  /** Rejects a credential every 3 s, and returns the users that are then locked out. */
-  reject(proof: string, count: number): string[] {
-    for (let n = 0; n < count; n++) {
-      this.nowMs += 3000;
-      this.lockouts.onRejected(attemptOf(proof), "wrong password");
+test("a client is listed while it is rejected repeatedly, even during a flood of logins", () => {
+  let nowMs = 0;
+  const lockouts = new Lockouts({ monotonicMs: () => nowMs });
+  const client = { user: "", certificateName: "app", address: "10.0.0.21", agent: "" };
+  const rejectAfter = (waitMs: number): number[] => {
+    nowMs += waitMs;
+    lockouts.onRejected("certificate", client, "expired");
+    for (let n = 0; n <= MAX_TRACKED_CLIENTS; n++) {
+      lockouts.onRejected("password", { ...client, user: `${n}` }, "wrong password");
     }
-    return this.lockouts.list().map(({ client }) => client!.user);
-  }
-}
-
-test("only repeated rejections of a credential that used to work are a lockout", () => {
-  const harness = new Harness();
-  harness.lockouts.onAccepted(attemptOf("old"));
-  assert.deepEqual(harness.reject("guess", 100), []);
-  assert.deepEqual(harness.reject("old", 2), []);
-  assert.deepEqual(harness.reject("old", 1), ["app"]);
-});
-
-test("a lockout ends when the client is accepted with any credential, or goes away", () => {
-  const harness = new Harness();
-  const { lockouts } = harness;
-  lockouts.onAccepted(attemptOf("old"));
-  harness.reject("old", 3);
-  lockouts.onAccepted(attemptOf("other", "another user"));
-  assert.equal(lockouts.list().length, 1);
-  lockouts.onAccepted(attemptOf("new"));
-  assert.deepEqual(lockouts.list(), []);
-  // Another process on that host still has the old password.
-  assert.deepEqual(harness.reject("old", 1), ["app"]);
-  harness.nowMs += 151_000;
-  assert.deepEqual(lockouts.list(), []);
-});
-
-test("the least recently accepted credential is forgotten", () => {
-  const harness = new Harness();
-  for (let n = 0; n <= MAX_CREDENTIALS; n++) harness.lockouts.onAccepted(attemptOf(`${n}`));
-  assert.deepEqual([harness.reject("0", 3), harness.reject("1", 3)], [[], ["app"]]);
+    return lockouts.list().map(({ rejections }) => rejections);
+  };
+  assert.deepEqual([0, 3000, 3000, 144_000].map(rejectAfter), [[], [], [3], [4]]);
+  nowMs += 151_000;
+  assert.deepEqual([lockouts.list(), rejectAfter(0)], [[], []]);
 });

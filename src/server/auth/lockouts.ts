@@ -1,145 +1,73 @@
-// Detects clients that used to work and are now locked out, for example by a retired CA, a changed
-// password or a revoked role. No error rate shows them, because the member is responding correctly.
-//
-// Anyone who can connect can fail a handshake or a login. A rejection therefore counts only if the
-// client presents a credential that this member has accepted before, which a port scanner or a
-// password guesser cannot do. The credentials are remembered in memory only, so a client that was
-// last accepted before the member's restart is not detected.
-//
-// Likewise, a denied request counts only if this member has permitted a request of the same user,
-// but none since a permission was last revoked. Writes are tracked separately, because a role may
-// have become read-only. A user who can still write some keys is not reported.
+// Counts the clients that this member keeps rejecting, for example because of an expired
+// certificate, a changed password or a revoked role. No error rate shows them, because the member
+// is responding correctly. The list states what was rejected, and not whether it should have been.
 
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import { printable } from "../../base/printable.ts";
 import type { Clock } from "../../io/io.ts";
 import type { ClientSelector, LockedOutClient } from "../../wire/generated/messages/quorate.ts";
 
-/**
- * The least recently accepted credential is forgotten first. None expires, because a client may
- * keep one connection for years.
- */
-export const MAX_CREDENTIALS = 1024;
-/** The number of rejected clients that are tracked, and therefore reported. */
-const MAX_REJECTED = 10;
-/** The number of rejections that indicates a lockout. A person may try an old password twice. */
-const MIN_REJECTIONS = 3;
-/** The number of denied requests that indicates a lockout. A person may try several commands. */
-const MIN_DENIALS = 10;
+/** Per kind of credential, so that a password guesser cannot displace an expired certificate. */
+export const MAX_TRACKED_CLIENTS = 256;
+const MAX_REPORTED_CLIENTS = 5;
+/** A person may try an old password twice, or several commands that they may not run. */
+const MIN_REJECTIONS = { certificate: 3, password: 3, permissions: 10 } as const;
 /** A client has gone away after this long. gRPC clients back off for up to 144 s. */
 const FORGET_AFTER_MS = 150_000;
 
-/** A TLS handshake or a login. */
-export interface Attempt {
-  readonly credential: "certificate" | "password";
-  /** Identifies the credential. Only a client that has the credential can produce this value. */
-  readonly proof: string;
-  /** Called only if a client is locked out, because parsing a certificate is slow. */
-  readonly identify: () => ClientSelector;
-}
-
-type RequestKind = "read" | "write";
+type Credential = "certificate" | "password" | "permissions";
 
 interface Rejections {
-  readonly credential: Attempt["credential"] | "permissions";
+  readonly credential: Credential;
   readonly client: ClientSelector;
   readonly error: string;
   readonly count: number;
   readonly firstMs: number;
   readonly lastMs: number;
-  /** True if the client has been accepted with another credential since its last rejection. */
-  isSuperseded: boolean;
 }
 
 export class Lockouts {
   readonly #clock: Pick<Clock, "monotonicMs">;
-  /** The `Attempt.proof` of each accepted credential, least recently accepted first. */
-  readonly #accepted = new Set<string>();
-  /** By proof, or by `denialKey`. */
-  readonly #rejected = new Map<string, Rejections>();
-  /** The number of changes that may have reduced a user's permissions. */
-  #revocations = 0;
-  /**
-   * For each user, the value that `#revocations` had at the last permitted request of any kind
-   * (`read`), and at the last permitted write (`write`).
-   */
-  readonly #permitted = new Map<string, Readonly<Record<RequestKind, number>>>();
+  /** In LRU order, least recent first. */
+  readonly #rejected: Readonly<Record<Credential, Map<string, Rejections>>> = {
+    certificate: new Map(),
+    password: new Map(),
+    permissions: new Map(),
+  };
 
   constructor(clock: Pick<Clock, "monotonicMs">) {
     this.#clock = clock;
   }
 
-  onAccepted({ credential, proof, identify }: Attempt): void {
-    this.#accepted.delete(proof);
-    this.#accepted.add(proof);
-    if (this.#accepted.size > MAX_CREDENTIALS) {
-      this.#accepted.delete(this.#accepted.values().next().value!);
-    }
-    this.#rejected.delete(proof);
-    if (this.#rejected.size === 0) return;
-    const client = JSON.stringify(identify());
-    for (const rejections of this.#rejected.values()) {
-      rejections.isSuperseded ||=
-        rejections.credential === credential && JSON.stringify(rejections.client) === client;
-    }
+  onRejected(credential: Credential, client: ClientSelector, error: string): void {
+    const clients = this.#rejected[credential];
+    const key = credential === "permissions" ? client.user : JSON.stringify(client);
+    const lastMs = this.#clock.monotonicMs();
+    const previous = clients.get(key);
+    const isRepeated = previous !== undefined && lastMs - previous.lastMs <= FORGET_AFTER_MS;
+    const { count, firstMs } = isRepeated ? previous : { count: 0, firstMs: lastMs };
+    clients.delete(key);
+    clients.set(key, { credential, client, error, count: count + 1, firstMs, lastMs });
+    if (clients.size > MAX_TRACKED_CLIENTS) clients.delete(clients.keys().next().value!);
   }
 
-  onRejected({ credential, proof, identify }: Attempt, error: string): void {
-    if (this.#accepted.has(proof)) this.#countRejection(proof, { credential, identify }, error);
+  /**
+   * A user who can access some keys is not locked out. A successful login or handshake clears
+   * nothing, because it may come from another process on the host, such as `etcdctl status`.
+   */
+  onPermitted(user: string): void {
+    this.#rejected.permissions.delete(user);
   }
 
-  onPermissionsReduced(): void {
-    this.#revocations++;
-  }
-
-  /** Allocates only for a user's first request, and for the first ones after a revocation. */
-  onPermitted(user: string, kind: RequestKind): void {
-    const previous = this.#permitted.get(user);
-    const current = this.#revocations;
-    if (previous?.[kind] === current) return;
-    const write = kind === "write" ? current : (previous?.write ?? current);
-    this.#permitted.delete(user);
-    this.#permitted.set(user, { read: current, write });
-    if (this.#permitted.size > MAX_CREDENTIALS) {
-      this.#permitted.delete(this.#permitted.keys().next().value!);
-    }
-    this.#rejected.delete(denialKey(user));
-  }
-
-  onDenied(user: string, kind: RequestKind, error: string): void {
-    const revocations = this.#permitted.get(user)?.[kind];
-    if (revocations === undefined || revocations === this.#revocations) return;
-    // Permissions belong to the user, so all of the user's hosts are affected.
-    const identify = (): ClientSelector => ({ user, certificateName: "", address: "", agent: "" });
-    this.#countRejection(denialKey(user), { credential: "permissions", identify }, error);
-  }
-
-  #countRejection(
-    key: string,
-    { credential, identify }: Pick<Rejections, "credential"> & Pick<Attempt, "identify">,
-    error: string,
-  ): void {
-    const nowMs = this.#clock.monotonicMs();
-    this.#forgetIdle(nowMs);
-    const previous = this.#rejected.get(key);
-    if (previous === undefined && this.#rejected.size >= MAX_REJECTED) return;
-    this.#rejected.set(key, {
-      credential,
-      client: identify(),
-      error,
-      count: (previous?.count ?? 0) + 1,
-      firstMs: previous?.firstMs ?? nowMs,
-      lastMs: nowMs,
-      isSuperseded: false,
-    });
-  }
-
-  /** Returns the clients that are locked out now. */
+  /** Returns the clients that have been rejected repeatedly and recently. */
   list(): LockedOutClient[] {
     const nowMs = this.#clock.monotonicMs();
-    this.#forgetIdle(nowMs);
-    return [...this.#rejected.values()]
-      .filter(isLockedOut)
+    const isLockedOut = ({ credential, count, firstMs, lastMs }: Rejections): boolean =>
+      count >= MIN_REJECTIONS[credential] &&
+      lastMs - firstMs > 1000 * THRESHOLDS.maxWaitSeconds &&
+      nowMs - lastMs <= FORGET_AFTER_MS;
+    return Object.values(this.#rejected)
+      .flatMap((clients) => [...clients.values()].filter(isLockedOut).slice(-MAX_REPORTED_CLIENTS))
       .map(({ credential, client, error, count, lastMs }) => ({
         credential,
         client,
@@ -148,20 +76,4 @@ export class Lockouts {
         idleMs: Math.round(nowMs - lastMs),
       }));
   }
-
-  #forgetIdle(nowMs: number): void {
-    for (const [proof, { lastMs }] of this.#rejected) {
-      if (nowMs - lastMs > FORGET_AFTER_MS) this.#rejected.delete(proof);
-    }
-  }
-}
-
-function denialKey(user: string): string {
-  return `user ${user}`;
-}
-
-function isLockedOut({ credential, count, firstMs, lastMs, isSuperseded }: Rejections): boolean {
-  const isPersistent = lastMs - firstMs > 1000 * THRESHOLDS.maxWaitSeconds;
-  const minCount = credential === "permissions" ? MIN_DENIALS : MIN_REJECTIONS;
-  return count >= minCount && isPersistent && !isSuperseded;
 }

@@ -119,11 +119,6 @@ export class Passwords {
     });
   }
 
-  /** Identifies a user name and password within this process, without revealing the password. */
-  digestOf(username: string, password: string): string {
-    return this.#cacheKey(username, password, /* hash */ "");
-  }
-
   /** Hashes a new password. The result is base64, as requests carry it. */
   hash(password: string, host: string, done: (result: string | RpcError) => void): void {
     if (Buffer.byteLength(password) > MAX_PASSWORD_BYTES) {

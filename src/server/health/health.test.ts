@@ -387,10 +387,8 @@ test("only administrators see paths, and the errors of locked-out clients", () =
   });
   const { lockouts, health } = cluster.member(1);
   const client = { user: "secret", certificateName: "", address: "", agent: "" };
-  const attempt = { credential: "password", proof: "1", identify: () => client } as const;
-  lockouts.onAccepted(attempt);
   for (let count = 0; count < 3; count++) {
-    lockouts.onRejected(attempt, "secret");
+    lockouts.onRejected("password", client, "secret");
     cluster.world.runFor(3000);
   }
   const reveals = (value: unknown): boolean => inspect(value, { depth: null }).includes("secret");

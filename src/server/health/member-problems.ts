@@ -94,7 +94,7 @@ export function lockoutProblems({ reporting }: Cluster): KnownProblem[] {
     return newProblem("client-locked-out", {
       summary: lockoutSummary(lockout),
       details: [
-        `${namesOf(members)} used to accept this client, but rejected its last ${countOf(rejections, "attempt")}, most recently ${shortDurationText(idleMs)} ago.`,
+        `${namesOf(members)} rejected ${countOf(rejections, "attempt")}, most recently ${shortDurationText(idleMs)} ago.`,
         `Error: ${printable(lockout.error)}.`,
       ],
     });
@@ -103,9 +103,11 @@ export function lockoutProblems({ reporting }: Cluster): KnownProblem[] {
 
 function lockoutSummary({ client, credential }: LockedOutClient): string {
   const name = client === undefined ? "a client" : `the client ${selectorText(client)}`;
-  const reason =
-    credential === "permissions" ? "its requests are denied" : `its ${credential} is rejected`;
-  return printable(`${name} is locked out, because ${reason}`);
+  return printable(
+    credential === "permissions"
+      ? `all recent requests of ${name} were denied`
+      : `the ${credential} of ${name} was rejected repeatedly`,
+  );
 }
 
 export function restartRiskProblems({ reporting }: Cluster): KnownProblem[] {

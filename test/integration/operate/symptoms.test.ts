@@ -4,7 +4,7 @@
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { once } from "node:events";
-import { copyFileSync, writeFileSync } from "node:fs";
+import { appendFileSync, copyFileSync, writeFileSync } from "node:fs";
 import { connect } from "node:net";
 import { join } from "node:path";
 import { describe, type TestContext, test } from "node:test";
@@ -49,7 +49,7 @@ async function startMember(t: TestContext, name: string, flags: (url: string) =>
 }
 
 describe("symptoms", { concurrency: true }, () => {
-  test("a retired CA locks a client out, and a mismatched certificate is reported", async (t) => {
+  test("rejected certificates of a known CA, and a mismatched one, are reported", async (t) => {
     const [old, ca] = [new CertificateAuthority(root, "old"), new CertificateAuthority(root, "ca")];
     const server = ca.issue("server", { days: 40 });
     const trustedFile = join(root, "trusted.crt");
@@ -66,16 +66,20 @@ describe("symptoms", { concurrency: true }, () => {
     const [app, intruder] = [old.issue("app"), old.issue("intruder")];
     assert.match(await connectAs(app), /etcdserver/);
     writeFileSync(trustedFile, ca.cert);
+    const expired = ca.issue("expired", { days: -1 });
+    appendFileSync(intruder.certFile, ca.cert);
     const connectAll = async (): Promise<void> => {
       await connectAs(intruder);
       await once(connect(port, "127.0.0.1").end("GET /\r\n").resume(), "close");
       await connectAs(app);
+      await connectAs(expired);
       await ctl("version");
     };
-    const isLockedOut = async () => !/^quorate_locked_out_clients 0$/m.test(await get("/metrics"));
+    const isLockedOut = async () => /cn=app.*cn=expired/s.test(await ctl("status"));
     await until(isLockedOut, { next: connectAll, what: "a lockout" });
     assert.deepEqual((await ctl("status")).match(/^(NOTICE|WARNING).*/gm), [
-      "NOTICE  the client cn=app address=127.0.0.1 is locked out, because its certificate is rejected",
+      "NOTICE  the certificate of the client cn=app address=127.0.0.1 was rejected repeatedly",
+      "NOTICE  the certificate of the client cn=expired address=127.0.0.1 was rejected repeatedly",
     ]);
 
     const expiries = async () => (await get("/metrics")).match(/^quorate_certificate_expiry.*/gm);
@@ -119,16 +123,13 @@ describe("symptoms", { concurrency: true }, () => {
     );
     let status = "";
     const logInAll = async (): Promise<void> => {
-      await logIn("root", "guess");
       await logIn("app", "old");
       status = await ctl("--user=root:pw", "status");
     };
     await until(() => /^HEALTHY.*NOTICE/s.test(status), { next: logInAll, what: "a lockout" });
     assert.deepEqual(status.match(/^(NOTICE|WARNING).*/gm), [
-      "NOTICE  the client user=app address=127.0.0.1 is locked out, because its password is rejected",
+      "NOTICE  the password of the client user=app address=127.0.0.1 was rejected repeatedly",
     ]);
-    await logIn("app", "new");
-    assert.match(await get("/metrics"), /^quorate_locked_out_clients 0$/m);
   });
 
   test("the reason for an uncaught exception is reported after the restart", {

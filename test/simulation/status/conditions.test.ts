@@ -425,15 +425,13 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
       }),
   },
   "client-locked-out": {
-    description: "For 20 s, m1 has been rejecting a password that it used to accept.",
+    description: "For 20 s, m1 has been rejecting a password.",
     status: "HEALTHY",
     inject: (cluster) => {
       const client = { user: "patroni", certificateName: "", address: "10.0.0.21", agent: "" };
-      const attempt = { credential: "password", proof: "1", identify: () => client } as const;
       const { lockouts } = cluster.member(1);
-      lockouts.onAccepted(attempt);
       for (let count = 0; count < 10; count++) {
-        lockouts.onRejected(attempt, Errors.AuthFailed.message);
+        lockouts.onRejected("password", client, Errors.AuthFailed.message);
         cluster.world.runFor(2000);
       }
     },
