@@ -173,7 +173,7 @@ export type EtcdRelease = Extract<StockSet, `3.${string}`> | "3.4";
 /** Returns the path of a release's `etcd`, after building or installing it if necessary. */
 export function etcdBinary(release: EtcdRelease): string {
   // The tags of 3.4 are not valid Go module versions, so it comes from conda-forge.
-  return release === "3.4" ? join(condaBinaries("etcd"), "etcd") : stockBinaries(release).etcd!;
+  return release === "3.4" ? join(condaBinaries("etcd"), "etcd") : stockBinaries(release)["etcd"]!;
 }
 
 function main(): void {

@@ -23,7 +23,7 @@ import { until } from "../../support/until.ts";
 
 const ZOMBIE = 0xdeadn;
 
-const { etcd } = stockBinaries("3.5");
+const { etcd } = stockBinaries("3.5.16");
 const root = mkdtempSync(join(tmpdir(), "quorate-old-"));
 const dataDir = join(root, "m1");
 const [ports, others] = [await freePorts(), await freePorts()];

@@ -22,7 +22,7 @@ async function put(client: Client, key: string, value: string, lease = 0n): Prom
   await client.kv.put({ key: bytes(key), value: bytes(value), lease });
 }
 
-const { etcd } = stockBinaries("3.5");
+const { etcd } = stockBinaries("3.5.16");
 const root = mkdtempSync(join(tmpdir(), "quorate-old-"));
 const dataDir = join(root, "data");
 const ports = await freePorts();
