@@ -1,5 +1,5 @@
 // `npm run gen:docs`: regenerates the reference pages in docs/reference/ from the code, and the
-// Helm chart's copy of the alerts.
+// alert rules.
 
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";

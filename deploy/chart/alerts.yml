@@ -1,97 +1,53 @@
 # Generated from deploy/alerts.yml by `npm run gen:docs`. Do not edit.
 
-# Prometheus alert rules for Quorate. The scrape job's name must contain "etcd".
+# Prometheus rules for Quorate. The scrape job's name must contain "etcd".
 #
 # docs/guides/monitoring.md explains the alerts. Each runbook_url is a path in the source tree, and
 # `etcdctl runbook NAME` prints the same page. Prefix the paths with the URL of your own copy.
 # Page for "critical", open a ticket for "warning", and only display "info", which is a NOTICE.
-#
-# For contributors: a number followed by "# threshold: NAME" is generated from
-# src/base/health-thresholds.ts, which `etcdctl status` and the console use too. Change it there and
-# run `REWRITE=1 npm test -- test/integration/operate/alerts`, then `promtool test rules deploy/alerts.test.yml`.
 groups:
   - name: etcd
     rules:
-      # Symptoms: what clients experience, whatever the cause. The rules in the other sections
-      # explain a symptom, or warn of a future one.
-      - record: instance:quorate:not_committing
+      # Each member exports its view of the whole cluster. As in `etcdctl status`, a member without
+      # a quorum speaks only for itself while another member has one.
+      - record: instance:quorate_fault_tolerance:trusted
+        expr: quorate_fault_tolerance >= 0 or on (job) quorate_fault_tolerance
+      - record: job:quorate_fault_tolerance:min
+        expr: min by (job) (instance:quorate_fault_tolerance:trusted)
+      - record: job:quorate_problems:max
         expr: |
-          max by (job, instance) (quorate_wait_seconds{operation="commit"}) > 5 # threshold: maxWaitSeconds
-          or max by (job, instance) (quorate_caught_up) == 0
-      - record: instance:quorate:waiting:seconds
+          max by (job, code, severity, member, runbook) (
+            quorate_problems{local="true"}
+            or quorate_problems and on (job, instance) instance:quorate_fault_tolerance:trusted
+          )
+      # The exit code of `etcdctl status`. The first line that has a result decides.
+      - record: job:quorate_health_status:max
         expr: |
-          max by (job, instance) (quorate_wait_seconds) > 5 # threshold: maxWaitSeconds
-      # Members that are down or have just started count too, so that a crash loop cannot reset "for".
-      - alert: EtcdWritesNotCommitting
+          2 * group by (job) (job:quorate_problems:max{severity="critical"} or ALERTS{alertname="EtcdSplitBrain", alertstate="firing"})
+          or 1 * group by (job) (job:quorate_problems:max{severity="warning"})
+          or 0 * group by (job) (quorate_health_status)
+          or 3 * group by (job) (up{job=~".*etcd.*"})
+
+      # What no member can report.
+      - alert: EtcdMembersDown
+        expr: count by (job) (up{job=~".*etcd.*"} == 0)
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "Prometheus cannot scrape {{ $value }} of the members."
+          runbook_url: docs/runbooks/member-down.md
+      # Only proof of a commit ends this alert, so that a crash loop cannot reset "for". The last
+      # line covers members that still run etcd.
+      - alert: EtcdUnavailable
         expr: |
-          (count by (job) (instance:quorate:not_committing) or max by (job) (up{job=~".*etcd.*"}) == 0)
-          unless on (job) (etcd_server_is_leader == 1 unless on (job, instance) instance:quorate:not_committing)
+          group by (job) (up{job=~".*etcd.*"})
+          unless on (job) (quorate_caught_up == 1 unless quorate_fault_tolerance < 0)
+          unless on (job) (etcd_server_has_leader == 1 unless quorate_caught_up)
         for: 30s
         labels: { severity: critical }
         annotations:
           summary: No member that Prometheus can scrape is committing writes.
           runbook_url: docs/runbooks/not-serving.md
-      - alert: EtcdNoMemberServing
-        expr: count by (job) (instance:quorate:waiting:seconds) >= count by (job) (up == 1)
-        for: 1m
-        labels: { severity: critical }
-        annotations:
-          summary: Every member that Prometheus can scrape is failing its clients.
-          runbook_url: docs/runbooks/not-serving.md
-      - alert: EtcdMemberNotServing
-        expr: instance:quorate:waiting:seconds
-        for: 1m
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.instance }} has been failing its clients for {{ $value | humanizeDuration }}."
-          runbook_url: docs/runbooks/not-serving.md
-      # Reads and writes are separate, because successful reads would hide that every write is failing.
-      - record: job:quorate:failed_requests:ratio5m
-        expr: |
-          (
-            sum by (job, type) (increase(quorate_requests_failed_total[5m]))
-            >= 10 # threshold: failedRequestsMinCount
-          )
-          / sum by (job, type) (increase(quorate_requests_total[5m]))
-      - alert: EtcdMostRequestsFailing
-        expr: |
-          job:quorate:failed_requests:ratio5m > 0.5 # threshold: failedRequestsCriticalRatio
-        for: 2m
-        labels: { severity: critical }
-        annotations:
-          summary: &failing "{{ $value | humanizePercentage }} of {{ $labels.type }}s are failing."
-          runbook_url: docs/runbooks/failed-requests.md
-      - alert: EtcdRequestsFailing
-        expr: |
-          job:quorate:failed_requests:ratio5m > 0.05 # threshold: failedRequestsWarningRatio
-        for: 10m
-        labels: { severity: warning }
-        annotations:
-          summary: *failing
-          runbook_url: docs/runbooks/failed-requests.md
-      - alert: EtcdClientLockedOut
-        expr: max by (job, client) (quorate_locked_out_clients) > 0
-        for: 1m
-        labels: { severity: info }
-        annotations:
-          summary: A client that used to work is being rejected. "etcdctl status" names it.
-          runbook_url: docs/runbooks/locked-out-client.md
-      - alert: EtcdRestartUnsafe
-        expr: quorate_restart_risks > 0
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.instance }} would fail to start, or split the cluster, if it were restarted."
-          runbook_url: docs/runbooks/unsafe-restart.md
-
-      # Quorum and membership.
-      - alert: EtcdNoQuorum
-        expr: avg by (job) (up{job=~".*etcd.*"}) <= 0.5
-        for: 30s
-        labels: { severity: critical }
-        annotations:
-          summary: Prometheus cannot scrape a majority of the members, so quorum may be lost.
-          runbook_url: docs/runbooks/quorum-loss.md
       - alert: EtcdSplitBrain
         expr: sum by (job) (etcd_server_is_leader) > 1
         for: 2m
@@ -99,230 +55,439 @@ groups:
         annotations:
           summary: "{{ $value }} members are leaders at the same time."
           runbook_url: docs/runbooks/split-brain.md
-      - alert: EtcdMembersDown
-        expr: count by (job) (up{job=~".*etcd.*"} == 0) > 0
-        for: 3m
-        labels: { severity: warning }
-        annotations:
-          summary: "Prometheus cannot scrape {{ $value }} of the members."
-          runbook_url: docs/runbooks/member-down.md
-      - alert: EtcdFrequentLeaderChanges
-        expr: |
-          max by (job) (quorate_recent_lost_leaders) > 3 # threshold: leaderChangesNoticeCount
-        labels: { severity: info }
-        annotations:
-          summary: The cluster has lost its leader {{ $value | humanize }} times recently.
-          runbook_url: docs/runbooks/no-leader.md
-      - alert: EtcdMemberRestarting
-        expr: |
-          quorate_recent_crashes > 1
-          and on (job) sum by (job) (quorate_recent_crashes) > 3 # threshold: restartsWarningCount
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.instance }} has crashed or been killed {{ $value }} times recently."
-          runbook_url: docs/runbooks/member-down.md
-      - alert: EtcdConfigDrift
-        # An arbiter may have longer timeouts. Only "etcdctl status" can tell that from drift.
-        expr: |
-          count by (job, flag) (count by (job, flag, value) (
-            quorate_setting_info{flag!~"election-timeout|heartbeat-interval"}
-          )) > 1
-        for: 1h
-        labels: { severity: info }
-        annotations:
-          summary: The members have different values of --{{ $labels.flag }}.
-          runbook_url: docs/runbooks/config-drift.md
 
-      # The network and the hosts.
-      - alert: EtcdPeerLinkDown
-        expr: quorate_peer_silent == 1 and on (job, member) quorate_peer_silent == 0 or quorate_peer_blocked == 1
-        for: 1m
-        labels: { severity: warning }
-        annotations:
-          summary: The link from {{ $labels.instance }} to {{ $labels.member }} is blocked, although both are running.
-          runbook_url: docs/runbooks/network.md
-      - alert: EtcdPeerLinkLossy
-        expr: |
-          quorate_peer_disruptions > 2 # threshold: linkDisruptionsWarningCount
-        for: 3m
-        labels: { severity: warning }
-        annotations:
-          summary: The network between {{ $labels.instance }} and {{ $labels.member }} is losing packets or flapping.
-          runbook_url: docs/runbooks/network.md
-      - alert: EtcdPeerLinkSlow
-        # No write waits for a learner, which may be a distant standby.
-        expr: |
-          quorate_peer_round_trip_seconds{learner!="true"} > 0.1 # threshold: roundTripWarningSeconds
-        for: 3m
-        labels: { severity: warning }
-        annotations:
-          summary: A round trip from {{ $labels.instance }} to {{ $labels.member }} takes {{ $value | humanizeDuration }}.
-          runbook_url: docs/runbooks/network.md
-      - alert: EtcdCpuStarvation
-        expr: |
-          quorate_cpu_starvation_ratio > 0.15 # threshold: starvationWarningRatio
-        for: 3m
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.instance }} is waiting for a CPU {{ $value | humanizePercentage }} of the time."
-          runbook_url: docs/runbooks/cpu-starvation.md
-      - alert: EtcdClockSkew
-        expr: |
-          min by (job, instance) (abs(quorate_peer_clock_offset_seconds) and quorate_peer_silent == 0)
-          > 1 # threshold: clockSkewWarningSeconds
-        for: 3m
-        labels: { severity: warning }
-        annotations:
-          summary: The clock of {{ $labels.instance }} differs from its peers' clocks by {{ $value | humanizeDuration }}.
-          runbook_url: docs/runbooks/clock-skew.md
-
-      # Data and capacity.
-      - alert: EtcdMemberDiverged
-        expr: max by (job) (etcd_debugging_server_alarms{alarm_type="CORRUPT"} or quorate_diverged_members) > 0
-        for: 1m
-        labels: { severity: critical }
-        annotations:
-          summary: Members have different data, and automatic repair has not resolved the mismatch.
-          runbook_url: docs/runbooks/corrupted-member.md
-      - alert: EtcdMemberQuarantined
-        expr: quorate_quarantined == 1
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.instance }} is out of service because its database is corrupted."
-          runbook_url: docs/runbooks/corrupted-member.md
-      - alert: EtcdDiskHung
-        expr: quorate_disk_hung == 1
-        for: 30s
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.instance }} cannot serve requests because its disk is hung."
-          runbook_url: docs/runbooks/hung-disk.md
-      - alert: EtcdMemberRepaired
-        expr: |
-          time() - (quorate_last_repair_timestamp_seconds > 0) < 86400 # threshold: repairNoticeSeconds
-        labels: { severity: info }
-        annotations:
-          summary: "{{ $labels.instance }} has repaired a corrupted file. Check its disk and memory."
-          runbook_url: docs/runbooks/corrupted-member.md
-      - alert: EtcdNoSpace
-        expr: max by (job) (etcd_debugging_server_alarms{alarm_type="NOSPACE"}) > 0
-        labels: { severity: critical }
-        annotations:
-          summary: The backend quota is exhausted, and writes are rejected.
-          runbook_url: docs/runbooks/database-space.md
-      - alert: EtcdResourceExhaustionImminent
-        expr: |
-          quorate_resource_exhaustion_seconds{kind!="prefix-quota"} < 86400 # threshold: exhaustionCriticalSeconds
-          and quorate_resource_usage_ratio >= 0.5 # threshold: exhaustionMinRatio
-        for: 10m
-        labels: { severity: critical }
-        annotations:
-          summary: &exhaustion >-
-            {{ $labels.kind }}{{ with $labels.scope }} {{ . }}{{ end }} on {{ $labels.instance }}
-            is projected to run out in {{ $value | humanizeDuration }}.
-          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
-      - alert: EtcdResourceExhaustionProjected
-        expr: |
-          quorate_resource_exhaustion_seconds{kind!="prefix-quota"} < 345600 # threshold: exhaustionWarningSeconds
-          and quorate_resource_usage_ratio >= 0.5 # threshold: exhaustionMinRatio
-        for: 1h
-        labels: { severity: warning }
-        annotations:
-          summary: *exhaustion
-          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
-      - alert: EtcdResourceUsageHigh
-        expr: |
-          quorate_resource_usage_ratio >= 0.9 # threshold: usageWarningRatio
-        for: 10m
-        labels:
-          severity: '{{ if eq $labels.kind "prefix-quota" }}info{{ else }}warning{{ end }}'
-        annotations:
-          summary: >-
-            {{ $labels.kind }}{{ with $labels.scope }} {{ . }}{{ end }} on {{ $labels.instance }}
-            is at {{ $value | humanizePercentage }} of its limit.
-          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
-      - alert: EtcdMemoryExhausted
-        expr: quorate_memory_pressure == 2
-        for: 1m
-        labels: { severity: critical }
-        annotations:
-          summary: "{{ $labels.instance }} is low on memory and is rejecting new keys and leases."
-          runbook_url: docs/runbooks/memory.md
-      - alert: EtcdMemoryHigh
-        expr: quorate_memory_pressure == 1
-        for: 10m
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.instance }} is close to rejecting new keys and leases for lack of memory."
-          runbook_url: docs/runbooks/memory.md
-      - alert: EtcdThrottleLongLived
-        expr: max by (job, client) (quorate_throttles_active) > 0
-        for: 2h
-        labels: { severity: info }
-        annotations:
-          summary: A client has been throttled for more than two hours.
-          runbook_url: docs/runbooks/runaway-client.md
-      - alert: EtcdBackupFailing
-        expr: quorate_backup_failing == 1
-        labels: { severity: warning }
-        annotations:
-          summary: The last backup of {{ $labels.instance }} failed, is overdue or cannot be checked.
-          runbook_url: docs/runbooks/backup-failed.md
-      - alert: EtcdBackupLost
-        expr: quorate_backup_lost == 1
-        labels: { severity: info }
-        annotations:
-          summary: Backups of {{ $labels.instance }} have disappeared from the destination.
-          runbook_url: docs/runbooks/backup-failed.md
-      - alert: EtcdContinuousBackupFailing
-        expr: quorate_backup_continuous_failing == 1
+      # Generated by `npm run gen:docs` from src/wire/problem-table.ts. Do not edit below this line.
+      - alert: EtcdWritesNotCommitting
+        expr: job:quorate_problems:max{code="writes-not-committing", severity="critical"}
         for: 2m
-        labels: { severity: warning }
-        annotations:
-          summary: The continuous backup of {{ $labels.instance }} is behind.
-          runbook_url: docs/runbooks/backup-failed.md
-
-      # Certificates.
-      - alert: EtcdCertificateExpiryImminent
-        expr: |
-          quorate_certificate_expiry_timestamp_seconds - time() < 43200 # threshold: certificateCriticalSeconds
-          and quorate_certificate_renewal_due == 1
         labels: { severity: critical }
         annotations:
-          summary: &expiry >-
-            A certificate in {{ $labels.file }} on {{ $labels.instance }}
-            {{ if gt $value 0.0 }}expires in {{ $value | humanizeDuration }}{{ else }}has expired{{ end }}.
-          runbook_url: docs/runbooks/certificates.md
-      - alert: EtcdCertificateExpiring
-        expr: quorate_certificate_expiry_timestamp_seconds - time() and quorate_certificate_renewal_due == 1
-        for: 1h
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}There is no leader, or the leader has been unable to commit for 5 s."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdMemberNotServing
+        expr: job:quorate_problems:max{code="member-not-serving", severity="warning"}
+        for: 3m
         labels: { severity: warning }
         annotations:
-          summary: *expiry
-          runbook_url: docs/runbooks/certificates.md
-      - alert: EtcdClientCertificateExpiring
-        expr: max by (job, client) (quorate_client_certificate_renewal_due) == 1
-        for: 1h
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A member has been behind, or failing its clients, for 5 s. Critical if all members are."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdMemberNotServing
+        expr: job:quorate_problems:max{code="member-not-serving", severity="critical"}
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A member has been behind, or failing its clients, for 5 s. Critical if all members are."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdFailedRequests
+        expr: job:quorate_problems:max{code="failed-requests", severity="warning"}
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}Over 5% of the last minute's reads or writes failed, and at least 10. Critical over 50%."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdFailedRequests
+        expr: job:quorate_problems:max{code="failed-requests", severity="critical"}
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}Over 5% of the last minute's reads or writes failed, and at least 10. Critical over 50%."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdNoQuorum
+        expr: job:quorate_problems:max{code="no-quorum", severity="critical"}
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}The reporting member cannot reach a majority of the voters."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdNoLeader
+        expr: job:quorate_problems:max{code="no-leader", severity="critical"}
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}The reporting member reaches a majority of the voters, but has no leader."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdMemberUnreachable
+        expr: job:quorate_problems:max{code="member-unreachable", severity="warning"}
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A member does not respond on its peer URL."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdMemberNotStarted
+        expr: job:quorate_problems:max{code="member-not-started", severity="warning"}
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A member was added but has never started."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdMemberPreviousIncarnation
+        expr: job:quorate_problems:max{code="member-previous-incarnation", severity="warning"}
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A member has data from before the last restore."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdPeerTls
+        expr: job:quorate_problems:max{code="peer-tls", severity="warning"}
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}TLS handshakes with a member fail."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdMemberCrashed
+        expr: job:quorate_problems:max{code="member-crashed", severity="info"}
+        for: 1m
         labels: { severity: info }
         annotations:
-          summary: A client's certificate expires soon. "etcdctl status" names the client.
-          runbook_url: docs/runbooks/certificates.md
-
-      # Latency.
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A member has crashed in the last 15 minutes. A warning if the crashes repeat."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdMemberCrashed
+        expr: job:quorate_problems:max{code="member-crashed", severity="warning"}
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A member has crashed in the last 15 minutes. A warning if the crashes repeat."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdRepeatedSnapshots
+        expr: job:quorate_problems:max{code="repeated-snapshots", severity="warning"}
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A member has not caught up after more than one snapshot."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdLeaderChanges
+        expr: job:quorate_problems:max{code="leader-changes", severity="info"}
+        for: 1m
+        labels: { severity: info }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}The cluster has lost its leader more than 3 times in 15 minutes."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdQuarantined
+        expr: job:quorate_problems:max{code="quarantined", severity="warning"}
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A member's database is corrupted. Critical if the repair is failing."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdQuarantined
+        expr: job:quorate_problems:max{code="quarantined", severity="critical"}
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A member's database is corrupted. Critical if the repair is failing."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdDiverged
+        expr: job:quorate_problems:max{code="diverged", severity="critical"}
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}Members have different data."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdNoSpace
+        expr: job:quorate_problems:max{code="no-space", severity="critical"}
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}The NOSPACE alarm is active."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdMemberRepaired
+        expr: job:quorate_problems:max{code="member-repaired", severity="info"}
+        for: 1m
+        labels: { severity: info }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A member has repaired itself in the last 24 hours."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdEvictedData
+        expr: job:quorate_problems:max{code="evicted-data", severity="info"}
+        for: 1m
+        labels: { severity: info }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}Data that a member has set aside still uses disk space."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdBackendQuota
+        expr: job:quorate_problems:max{code="backend-quota", severity="info"}
+        for: 1m
+        labels: { severity: info }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}The backend quota is filling up."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdBackendQuota
+        expr: job:quorate_problems:max{code="backend-quota", severity="warning"}
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}The backend quota is filling up."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdBackendQuota
+        expr: job:quorate_problems:max{code="backend-quota", severity="critical"}
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}The backend quota is filling up."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdRetentionCutShort
+        expr: job:quorate_problems:max{code="retention-cut-short", severity="info"}
+        for: 1m
+        labels: { severity: info }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}History that `--auto-compaction-retention` would keep did not fit, and was compacted."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdPrefixQuota
+        expr: job:quorate_problems:max{code="prefix-quota", severity="info"}
+        for: 1m
+        labels: { severity: info }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A prefix quota is filling up."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdDisk
+        expr: job:quorate_problems:max{code="disk", severity="info"}
+        for: 1m
+        labels: { severity: info }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A file system is filling up."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdDisk
+        expr: job:quorate_problems:max{code="disk", severity="warning"}
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A file system is filling up."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdDisk
+        expr: job:quorate_problems:max{code="disk", severity="critical"}
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A file system is filling up."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdInodes
+        expr: job:quorate_problems:max{code="inodes", severity="warning"}
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A file system is running out of inodes."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdInodes
+        expr: job:quorate_problems:max{code="inodes", severity="critical"}
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A file system is running out of inodes."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdMemory
+        expr: job:quorate_problems:max{code="memory", severity="info"}
+        for: 1m
+        labels: { severity: info }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A member is running out of memory."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdMemory
+        expr: job:quorate_problems:max{code="memory", severity="warning"}
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A member is running out of memory."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdMemory
+        expr: job:quorate_problems:max{code="memory", severity="critical"}
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A member is running out of memory."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdConnections
+        expr: job:quorate_problems:max{code="connections", severity="warning"}
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A member is close to its connection limit."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdConnections
+        expr: job:quorate_problems:max{code="connections", severity="critical"}
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A member is close to its connection limit."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdDiskHung
+        expr: job:quorate_problems:max{code="disk-hung", severity="warning"}
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A disk has stopped completing writes. Critical if too few disks remain for a quorum."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdDiskHung
+        expr: job:quorate_problems:max{code="disk-hung", severity="critical"}
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A disk has stopped completing writes. Critical if too few disks remain for a quorum."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
       - alert: EtcdSlowDisk
-        expr: |
-          histogram_quantile(0.99, sum by (job, instance, le) (
-            rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])
-          )) > 0.1 # threshold: walFsyncWarningSeconds
+        expr: job:quorate_problems:max{code="slow-disk", severity="warning"}
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}WAL writes keep taking over 100 ms."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdCpuStarvation
+        expr: job:quorate_problems:max{code="cpu-starvation", severity="warning"}
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A member has waited for a CPU for over 15% of the last 30 s."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdClockSkew
+        expr: job:quorate_problems:max{code="clock-skew", severity="warning"}
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: The p99 WAL fsync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}.
-          runbook_url: docs/runbooks/slow-disk.md
-      - alert: EtcdEventLoopStalls
-        expr: quorate_event_loop_longest_task_seconds > 0.25
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}Clocks differ by more than 1 s."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdMemberMoved
+        expr: job:quorate_problems:max{code="member-moved", severity="warning"}
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A member advertises a new peer URL, and does not respond at the one in the member list."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdLinkMtu
+        expr: job:quorate_problems:max{code="link-mtu", severity="warning"}
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A link passes small packets, but not large ones."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdLinkOneWay
+        expr: job:quorate_problems:max{code="link-one-way", severity="warning"}
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A member receives a peer's requests, but cannot reach it."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdLinkDown
+        expr: job:quorate_problems:max{code="link-down", severity="warning"}
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}Two running members cannot reach each other."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdLinkLossy
+        expr: job:quorate_problems:max{code="link-lossy", severity="warning"}
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A link has had more than 2 delays of at least 180 ms within a minute."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdLinkSlow
+        expr: job:quorate_problems:max{code="link-slow", severity="warning"}
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A round trip between voters exceeds both 100 ms and the heartbeat interval."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdNoFaultTolerance
+        expr: job:quorate_problems:max{code="no-fault-tolerance", severity="warning"}
         for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}The cluster has two voters, and needs both."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdForceNewCluster
+        expr: job:quorate_problems:max{code="force-new-cluster", severity="warning"}
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A member that has peers is running with `--force-new-cluster`."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdTlsFilesUnusable
+        expr: job:quorate_problems:max{code="tls-files-unusable", severity="warning"}
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A member would fail to start with its current TLS files."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdCertificateExpiry
+        expr: job:quorate_problems:max{code="certificate-expiry", severity="info"}
+        for: 1m
         labels: { severity: info }
         annotations:
-          summary: The event loop of {{ $labels.instance }} is stalling for {{ $value | humanizeDuration }} at a time.
-          runbook_url: docs/runbooks/runaway-client.md
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A certificate is about to expire. A notice if it is a client's, or self-generated."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdCertificateExpiry
+        expr: job:quorate_problems:max{code="certificate-expiry", severity="warning"}
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A certificate is about to expire. A notice if it is a client's, or self-generated."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdCertificateExpiry
+        expr: job:quorate_problems:max{code="certificate-expiry", severity="critical"}
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A certificate is about to expire. A notice if it is a client's, or self-generated."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdBackupFailed
+        expr: job:quorate_problems:max{code="backup-failed", severity="warning"}
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}The last automatic backup failed, is overdue or cannot be checked."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdContinuousBackupFailing
+        expr: job:quorate_problems:max{code="continuous-backup-failing", severity="warning"}
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}Continuous backup is more than 30 s behind."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdBackupLost
+        expr: job:quorate_problems:max{code="backup-lost", severity="info"}
+        for: 1m
+        labels: { severity: info }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}Backups have disappeared from the destination in the last hour."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdConfigDrift
+        expr: job:quorate_problems:max{code="config-drift", severity="info"}
+        for: 1m
+        labels: { severity: info }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A flag that should be the same on all members differs."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdPeerPortAdmitsClients
+        expr: job:quorate_problems:max{code="peer-port-admits-clients", severity="info"}
+        for: 1m
+        labels: { severity: info }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}Members and clients share a CA, so a client could act as a member."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdClientLockedOut
+        expr: job:quorate_problems:max{code="client-locked-out", severity="info"}
+        for: 1m
+        labels: { severity: info }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A member keeps rejecting a client's certificate, its password or all of its requests."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdThrottleActive
+        expr: job:quorate_problems:max{code="throttle-active", severity="info"}
+        for: 1m
+        labels: { severity: info }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A throttle is limiting or blocking a client."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdDegraded
+        expr: group by (job) (job:quorate_problems:max{severity=~"warning|critical"}) unless on (job) ALERTS{alertstate="firing", code!="", severity=~"warning|critical"}
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The cluster has problems that no other alert covers. Run `etcdctl status`."
+          runbook_url: docs/runbooks/README.md
+      - alert: EtcdCritical
+        expr: group by (job) (job:quorate_problems:max{severity=~"critical"}) unless on (job) ALERTS{alertstate="firing", code!="", severity=~"critical"}
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "The cluster has problems that no other alert covers. Run `etcdctl status`."
+          runbook_url: docs/runbooks/README.md

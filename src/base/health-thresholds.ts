@@ -1,6 +1,5 @@
 // The thresholds at which a cluster is reported as DEGRADED or CRITICAL. This is their only
-// definition: the server evaluates them, `etcdctl status` and the console display the result, and
-// test/integration/operate/alerts.test.ts generates the numbers in deploy/alerts.yml from them.
+// definition: members evaluate them, and `etcdctl status`, the console and alerts show the result.
 //
 // Memory pressure has no threshold here. Admission control decides when a member is under memory
 // pressure, using its own limits (server/admission/memory-admission.ts). Health reports and alerts

@@ -11,10 +11,23 @@ import type {
   HealthReport,
   MemberHealth,
   MemberReport,
+  Problem,
   RequestCounts,
   Resource,
 } from "./generated/messages/quorate.ts";
-import { severityRank } from "./problem-table.ts";
+import { hasCode, severityRank } from "./problem-table.ts";
+
+/** By their exit codes and metric values, which follow the Nagios plugin convention. */
+export const STATUSES: readonly string[] = ["HEALTHY", "DEGRADED", "CRITICAL", "UNKNOWN"];
+
+/** True for what only a member's own report covers while it is cut off, such as its disk. */
+export function isLocalProblem({ reporterId }: HealthReport, problem: Problem): boolean {
+  return (
+    problem.memberId === reporterId &&
+    !hasCode(problem, "no-quorum", "no-leader") &&
+    problem.runbook !== "network"
+  );
+}
 
 /** Sorts the problems, critical ones first, and derives the overall status and summary. */
 export function summarize(

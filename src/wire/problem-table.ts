@@ -1,5 +1,5 @@
-// Declares every problem that `etcdctl status` can report. docs/reference/problems.md is generated
-// from this table, including the comment above each row.
+// Declares every problem that `etcdctl status` can report. docs/reference/problems.md and
+// deploy/alerts.yml are generated from this table, including the comment above each row.
 //
 // The verdict is about the cluster, so a problem needs a severity above NOTICE only if an operator
 // should act on the cluster, and if it clears when they have.
@@ -9,6 +9,13 @@ import type { Problem } from "./generated/messages/quorate.ts";
 /** In ascending order. UNKNOWN appears only if etcdctl has no usable report. */
 const SEVERITIES = ["NOTICE", "WARNING", "CRITICAL", "UNKNOWN"] as const;
 export type Severity = (typeof SEVERITIES)[number];
+
+/** The `severity` label in Prometheus, with the values that Alertmanager routes usually expect. */
+export const ALERT_SEVERITIES: Readonly<Record<string, string>> = {
+  NOTICE: "info",
+  WARNING: "warning",
+  CRITICAL: "critical",
+};
 
 /** The pages in docs/runbooks that problems and alerts refer to. */
 type Runbook =
@@ -117,11 +124,7 @@ export const PROBLEMS: Readonly<Record<ProblemCode, ProblemType>> = {
   /** WAL writes keep taking over 100 ms. */
   "slow-disk": cause(["WARNING"], "slow-disk", ["repeated-snapshots", "leader-changes"]),
   /** A member has waited for a CPU for over 15% of the last 30 s. */
-  "cpu-starvation": cause(["WARNING"], "cpu-starvation", [
-    ...cutOff,
-
-    "slow-disk",
-  ]),
+  "cpu-starvation": cause(["WARNING"], "cpu-starvation", [...cutOff, "slow-disk"]),
   /** Clocks differ by more than 1 s. */
   "clock-skew": risk(["WARNING"], "clock-skew"),
   /** A member advertises a new peer URL, and does not respond at the one in the member list. */

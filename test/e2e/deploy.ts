@@ -299,7 +299,7 @@ async function monitor(): Promise<void> {
     { series: `quorate_caught_up{job="${name}"}`, values: "0x5" },
   ]);
   const firing = { labels: `{job="${job}"}`, value: 1 };
-  const expr = 'count by (job) (ALERTS{alertname="EtcdWritesNotCommitting", alertstate="firing"})';
+  const expr = 'count by (job) (ALERTS{alertname="EtcdUnavailable", alertstate="firing"})';
   const check = { expr, eval_time: "3m", exp_samples: [firing] };
   const tests = [{ interval: "1m", input_series: series, promql_expr_test: [check] }];
   writeFile("rules.test.json", JSON.stringify({ rule_files: ["rules.json"], tests }));

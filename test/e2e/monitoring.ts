@@ -1,56 +1,37 @@
-// Runs a real Prometheus against three members with deploy/alerts.yml. A healthy cluster must raise
-// no alert, each injected fault must fire its rule, and all queries in deploy/dashboard.json must
-// be valid. Takes 15 minutes, because a member needs ten minutes of growth before it projects
-// exhaustion. Needs Debian's prometheus, promtool and strace.
+// Runs a real Prometheus against three members with deploy/alerts.yml. In each incident, the
+// expected alert must fire, and the alerts and the dashboard must agree with `etcdctl status`.
+// Takes 5 minutes. Needs Debian's prometheus, promtool and strace.
 //
 //   npm run test:e2e -- monitoring
 
 import assert from "node:assert/strict";
-import { execFileSync, spawn } from "node:child_process";
+import { execFile, execFileSync, spawn } from "node:child_process";
 import { mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { connect } from "node:tls";
+import { isDeepStrictEqual } from "node:util";
 import { bytes } from "../../src/client/rpc/bytes.ts";
 import { Client } from "../../src/client/rpc/client.ts";
 import { AlarmAction, AlarmType } from "../../src/wire/generated/messages/rpc-maintenance.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
-import { Lcg } from "../support/mixed-load.ts";
 import { CertificateAuthority } from "../support/net/authority.ts";
 import { freePort } from "../support/ports.ts";
 import { type ClusterMember, ProcessCluster } from "../support/process-cluster.ts";
-import { Prometheus } from "../support/prometheus.ts";
+import { programPath } from "../support/programs.ts";
+import { healthOf, Prometheus } from "../support/prometheus.ts";
 import { findRoot } from "../support/repository.ts";
-import { SEED } from "../support/seed.ts";
 import { until } from "../support/until.ts";
 
 const START_TIMEOUT_MS = 120_000;
 /** How long the healthy cluster is scraped before checking that no alert fires. */
 const BASELINE_MS = 5000;
-const ALERT_TIMEOUT_MS = 20 * 60_000;
-/** Only promtool tests these rules, which need a cgroup, a particular fault or a long wait. */
-const NOT_INJECTED = [
-  "EtcdBackupLost",
-  "EtcdClientLockedOut",
-  "EtcdClockSkew",
-  "EtcdConfigDrift",
-  "EtcdCpuStarvation",
-  "EtcdDiskHung",
-  "EtcdMemberQuarantined",
-  "EtcdMemberRepaired",
-  "EtcdMemberRestarting",
-  "EtcdMemoryExhausted",
-  "EtcdMemoryHigh",
-  "EtcdPeerLinkDown",
-  "EtcdPeerLinkLossy",
-  "EtcdPeerLinkSlow",
-  "EtcdRestartUnsafe",
-  "EtcdThrottleLongLived",
-];
+const ALERT_TIMEOUT_MS = 3 * 60_000;
+/** Prometheus is a few seconds behind, and an incident's first symptoms change quickly. */
+const AGREEMENT_TIMEOUT_MS = 30_000;
 const QUOTA = "--quota-backend-bytes=50000000";
 
-const random = new Lcg(SEED);
 const deploy = join(findRoot(), "deploy");
 const folder = mkdtempSync(join(tmpdir(), "quorate-monitoring-"));
 const tlsPort = await freePort();
@@ -58,18 +39,34 @@ const cluster = await ProcessCluster.create(folder, Array(3).fill(OUR_ETCD));
 const client = new Client({ endpoints: cluster.endpoints });
 const ca = new CertificateAuthority(folder, "authority");
 const prometheus = new Prometheus(await freePort());
-const firedAlerts = new Set<string>();
 
-/** Calls `worsen` repeatedly until the alert fires. */
+function status(): Promise<string> {
+  const args = [`--endpoints=${cluster.endpoints}`, "status", "-w=json"];
+  return new Promise((resolve) => execFile(programPath("etcdctl"), args, (_, out) => resolve(out)));
+}
+
+/** Calls `worsen` repeatedly until the alert fires. `alert` is a name and a severity. */
 async function untilFiring(alert: string, fault: string, worsen = () => sleep(200)): Promise<void> {
-  const isFiring = async (): Promise<boolean> => (await prometheus.firing()).includes(alert);
+  const [name, severity] = alert.split(" ");
+  const query = `ALERTS{alertname="${name}", severity="${severity}", alertstate="firing"}`;
+  const isFiring = async (): Promise<boolean> => (await prometheus.query(query)).length > 0;
   await until(isFiring, {
     next: worsen,
     waitMs: ALERT_TIMEOUT_MS,
     what: `${alert} after ${fault}`,
   });
-  firedAlerts.add(alert);
   console.log(`${fault}: ${alert}`);
+  await untilAgreement();
+}
+
+async function untilAgreement(): Promise<void> {
+  for (const endMs = Date.now() + AGREEMENT_TIMEOUT_MS; ; await sleep(1000)) {
+    const [expected, actual] = [healthOf(await status()), await prometheus.health()];
+    if (!isDeepStrictEqual(actual, expected) && Date.now() < endMs) continue;
+    assert.deepEqual(actual, expected);
+    console.log(`  all agree on ${JSON.stringify(actual.dashboard)}`);
+    return;
+  }
 }
 
 /** Runs every dashboard query. Some return nothing on a healthy cluster. */
@@ -96,7 +93,7 @@ async function leaderFirst(): Promise<ClusterMember[]> {
   return [leader, ...cluster.members.filter((member) => member !== leader)];
 }
 
-/** Writes new keys until `stop`, at a rate that would fill the quota in a few hours. */
+/** Writes new keys until `stop`. */
 async function grow(stop: AbortSignal): Promise<void> {
   for (let n = 0; !stop.aborted; n++) {
     const put = { key: bytes(`/events/${n}`), value: new Uint8Array(500) };
@@ -117,7 +114,7 @@ async function connectExpiringClient(): Promise<void> {
   const { cert, key } = ca.issue("app", { days: 2 });
   const socket = connect({ host: "127.0.0.1", port: tlsPort, ca: ca.cert, cert, key });
   socket.write("GET /readyz HTTP/1.1\r\nHost: localhost\r\n\r\n");
-  await untilFiring("EtcdClientCertificateExpiring", "a client's certificate expires in two days");
+  await untilFiring("EtcdCertificateExpiry info", "a client's certificate expires in two days");
   socket.destroy();
 }
 
@@ -129,28 +126,13 @@ async function slowDisk(member: ClusterMember): Promise<void> {
   const args = ["-f", "-qq", "-o", "/dev/null", ...paths, "-e", `trace=${calls}`];
   const delay = ["-e", `inject=${calls}:delay_exit=300ms`, "-p", String(member.pid)];
   const tracer = spawn("strace", [...args, ...delay], { stdio: "inherit" });
-  await untilFiring("EtcdSlowDisk", "each WAL write of a member takes 0.3 s").finally(() =>
+  await untilFiring("EtcdSlowDisk warning", "each WAL write of a member takes 0.3 s").finally(() =>
     tracer.kill(),
   );
 }
 
-/** No known request stalls the event loop for long enough, so pause the process mid-request. */
-async function slowRequests(member: ClusterMember): Promise<void> {
-  const direct = new Client({ endpoints: [member.endpoint] });
-  const all = { key: bytes("/"), rangeEnd: bytes("0"), serializable: true, keysOnly: true };
-  await untilFiring("EtcdEventLoopStalls", "a member pauses for 0.5 s", async () => {
-    const reads = Promise.all(Array.from({ length: 500 }, () => direct.kv.range(all)));
-    await sleep(random.below(10));
-    member.signal("SIGSTOP");
-    await sleep(500);
-    member.signal("SIGCONT");
-    await reads;
-  });
-  direct.close();
-}
-
 async function changeLeaders(): Promise<void> {
-  await untilFiring("EtcdFrequentLeaderChanges", "the leader changes repeatedly", async () => {
+  await untilFiring("EtcdLeaderChanges info", "the leader changes repeatedly", async () => {
     const leader = await cluster.leader();
     // A transfer would not count, so pause the leader for longer than the randomized election
     // timeout, which is up to 6 s in this cluster.
@@ -164,37 +146,42 @@ async function changeLeaders(): Promise<void> {
 async function partitionFollower(): Promise<void> {
   const [, follower] = await leaderFirst();
   cluster.isolate(follower!);
-  await untilFiring("EtcdMemberNotServing", "a member is partitioned from the leader");
+  await until(async () => (await prometheus.query("quorate_fault_tolerance < 0")).length > 0, {
+    next: () => sleep(1000),
+    what: "the follower to lose its quorum",
+  });
+  await untilFiring("EtcdMemberUnreachable warning", "a member is partitioned from the leader");
   cluster.heal();
   await cluster.untilHealthy(START_TIMEOUT_MS);
 }
 
 /** These faults leave the cluster working. */
 async function injectWarningFaults(): Promise<void> {
-  // A projection raises an alert only if half of the quota is used.
-  for (let n = 0; n < 54; n++) {
-    await client.kv.put({ key: bytes(`/logs/${n}`), value: new Uint8Array(500_000) });
-  }
   const growth = new AbortController();
   const grown = grow(growth.signal);
   await slowDisk(cluster.members[2]!);
-  await slowRequests(cluster.members[2]!);
+  cluster.members[2]!.signal("SIGSTOP");
+  await untilFiring("EtcdMemberUnreachable warning", "a member is frozen");
+  cluster.members[2]!.signal("SIGCONT");
   await changeLeaders();
   await partitionFollower();
   issueCertificate(10);
-  await untilFiring("EtcdCertificateExpiring", "a certificate expires in ten days");
+  await untilFiring("EtcdCertificateExpiry warning", "a certificate expires in ten days");
   issueCertificate(0.25);
-  await untilFiring("EtcdCertificateExpiryImminent", "a certificate expires in six hours");
+  await untilFiring("EtcdCertificateExpiry critical", "a certificate expires in six hours");
+  issueCertificate(100);
   await connectExpiringClient();
-  await untilFiring("EtcdResourceExhaustionProjected", "data grows for ten minutes");
   await client.kv.put({ key: bytes("quorate.io/quotas//jobs/"), value: bytes(":1") });
   await client.kv.put({ key: bytes("/jobs/1"), value: bytes("") });
-  await untilFiring("EtcdResourceUsageHigh", "a prefix quota is exhausted");
+  await untilFiring("EtcdPrefixQuota info", "a prefix quota is exhausted");
   await cluster.members[1]!.stop("SIGTERM");
   const backupFlags = ["--backup-dir=/proc", "--backup-interval=1s", "--backup-continuous"];
   cluster.members[1]!.start([QUOTA, ...backupFlags]);
-  await untilFiring("EtcdBackupFailing", "a member cannot write its backups");
-  await untilFiring("EtcdContinuousBackupFailing", "a member cannot write its backup segments");
+  await untilFiring("EtcdBackupFailed warning", "a member cannot write its backups");
+  await untilFiring(
+    "EtcdContinuousBackupFailing warning",
+    "a member cannot write its backup segments",
+  );
   growth.abort();
   await grown;
 }
@@ -202,28 +189,33 @@ async function injectWarningFaults(): Promise<void> {
 async function injectCriticalFaults(): Promise<void> {
   // Live data must fill the quota. Otherwise the member clears the alarm before it is scraped.
   await assert.rejects(fillStore, { message: /database space exceeded/ });
-  await untilFiring("EtcdNoSpace", "the store is full");
-  await untilFiring("EtcdResourceExhaustionImminent", "the store is full");
+  await untilFiring("EtcdNoSpace critical", "the store is full");
   const rejectedWrites = async (): Promise<void> => {
     const put = () => client.kv.put({ key: bytes("a"), value: new Uint8Array(1000) });
     await Promise.allSettled(Array.from({ length: 500 }, put));
   };
-  await untilFiring("EtcdRequestsFailing", "writes are rejected", rejectedWrites);
-  await untilFiring("EtcdMostRequestsFailing", "most writes are rejected", rejectedWrites);
+  await untilFiring("EtcdFailedRequests critical", "most writes are rejected", rejectedWrites);
   const alarm = { action: AlarmAction.ACTIVATE, memberID: cluster.members[0]!.config.id };
   await client.maintenance.alarm({ ...alarm, alarm: AlarmType.CORRUPT });
-  await untilFiring("EtcdMemberDiverged", "CORRUPT is raised");
+  await untilFiring("EtcdDiverged critical", "CORRUPT is raised");
   await cluster.members[1]!.stop();
-  await untilFiring("EtcdMembersDown", "a member is killed");
+  await untilFiring("EtcdMembersDown warning", "a member is killed");
   await cluster.members[2]!.stop();
-  await untilFiring("EtcdNoQuorum", "a second member is killed");
-  await untilFiring("EtcdWritesNotCommitting", "the last member has no quorum");
-  await untilFiring("EtcdNoMemberServing", "the last member has no quorum");
+  await untilFiring("EtcdNoQuorum critical", "a second member is killed");
+  await untilFiring("EtcdUnavailable critical", "the last member has no quorum");
+  await cluster.members[0]!.stop();
+  await untilFiring("EtcdUnavailable critical", "all members are down");
   for (const member of cluster.members.slice(1)) {
     cluster.isolate(member);
     member.start([QUOTA, "--force-new-cluster"]);
   }
-  await untilFiring("EtcdSplitBrain", "two members are forced into new clusters");
+  // Each side has only its own member, so etcdctl sees two unrelated clusters.
+  const isSplit = async () => (await prometheus.firing()).includes("EtcdSplitBrain");
+  await until(isSplit, {
+    next: () => sleep(1000),
+    waitMs: ALERT_TIMEOUT_MS,
+    what: "a split brain",
+  });
 }
 
 try {
@@ -244,17 +236,14 @@ try {
   await sleep(BASELINE_MS);
   // A busy host is slow, and may miss a scrape.
   const isQuiet = async (): Promise<boolean> =>
-    (await prometheus.firing()).every((name) => /Slow|Stalls/.test(name));
+    (await prometheus.firing()).every((name) => /Slow|Starvation/.test(name));
   await until(isQuiet, { next: () => sleep(1000), what: "a healthy cluster without alerts" });
   console.log("a healthy cluster: no alert");
+  await untilAgreement();
   await checkDashboard();
 
   await injectWarningFaults();
   await injectCriticalFaults();
-  const rules = readFileSync(join(deploy, "alerts.yml"), "utf8").match(/(?<=alert: )\w+/g)!;
-  const unfired = rules.filter((rule) => !firedAlerts.has(rule));
-  assert.deepEqual(unfired.sort(), NOT_INJECTED, "each rule needs a fault in this test");
-  console.log(`${firedAlerts.size} of ${rules.length} rules have fired`);
 } finally {
   client.close();
   await cluster.close();

@@ -11,7 +11,7 @@ import { copyFileSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from "nod
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { promisify } from "node:util";
+import { isDeepStrictEqual, promisify } from "node:util";
 import { stockBinaries } from "../../tools/stock.ts";
 import { killOnExit } from "../support/kill-on-exit.ts";
 import {
@@ -23,10 +23,12 @@ import {
 import { CertificateAuthority, type Identity } from "../support/net/authority.ts";
 import { freePort, freePorts } from "../support/ports.ts";
 import { programPath } from "../support/programs.ts";
-import { Prometheus } from "../support/prometheus.ts";
+import { healthOf, Prometheus } from "../support/prometheus.ts";
 
 /** The week is compressed, so an alert fires after this time instead of minutes or hours. */
 const ALERT_SECONDS = 20;
+/** How long the alerts and the dashboard may differ from `etcdctl status`. */
+const MAX_LAG_MS = 15_000;
 /** Valid for eight hours, of which two are left. */
 const SHORT_LIVED = { ageDays: 6 / 24, days: 2 / 24 };
 
@@ -208,14 +210,19 @@ function install(from: Identity, to: Pick<Identity, "certFile" | "keyFile">): vo
 /** Writes and runs `etcdctl status` until `stop`. Returns the outputs with all members up. */
 async function sampleStatus(stop: AbortSignal): Promise<{ event: string; output: string }[]> {
   const samples = [];
+  let agreedMs = Date.now();
   while (!stop.aborted) {
     const phase = restartPhase;
     const [output] = await Promise.all([
-      admin("status").catch((error) => `${error.stdout}${error.stderr}`),
+      admin("status -w json").catch((error) => error.stdout),
       // A write can meet a member's shutdown.
       client("put /app/heartbeat 1").catch(() => {}),
     ]);
-    if (phase === restartPhase && phase % 2 === 0) samples.push({ event: currentEvent, output });
+    const areAllUp = phase === restartPhase && phase % 2 === 0;
+    if (areAllUp) samples.push({ event: currentEvent, output });
+    const [expected, actual] = [healthOf(output), await prometheus.health()];
+    if (!areAllUp || isDeepStrictEqual(actual, expected)) agreedMs = Date.now();
+    else if (Date.now() - agreedMs > MAX_LAG_MS) assert.deepEqual(actual, expected);
     await sleep(500);
   }
   return samples;
@@ -236,13 +243,10 @@ try {
   for (const name of ["root", "app", "batch"]) await addUser(name);
   await admin("auth enable");
   await deploy("lock /app/batch", ca.issue("batch", { days: 3 }));
-  // A single slow fsync stays in the five-minute percentile, so that alert keeps its duration.
-  const shorten = (rule: string): string =>
-    rule.startsWith("EtcdSlowDisk") ? rule : rule.replace(/ for: .*/, ` for: ${ALERT_SECONDS}s`);
   await prometheus.start({
     folder,
     targets: hosts.map(({ metrics }) => metrics),
-    editRules: (rules) => rules.split("- alert: ").map(shorten).join("- alert: "),
+    editRules: (rules) => rules.replace(/ for: .*/g, ` for: ${ALERT_SECONDS}s`),
   });
 
   const end = new AbortController();
@@ -254,7 +258,7 @@ try {
   }
   end.abort();
   const samples = await sampling;
-  const wrong = samples.filter(({ output }) => !output.startsWith("HEALTHY"));
+  const wrong = samples.filter(({ output }) => JSON.parse(output).status !== "HEALTHY");
   for (const { event, output } of wrong) console.log(`During "${event}":\n${output}`);
   const fired = (severity: string) =>
     prometheus.firing(`last_over_time(ALERTS{alertstate="firing", severity${severity}}[1h])`);
@@ -264,10 +268,10 @@ try {
   );
   assert.deepEqual({ wrong: wrong.length, alerts }, { wrong: 0, alerts: [] });
   // The events were noticed, so the silence is not that of a broken setup.
-  assert.ok(notices.includes("EtcdClientCertificateExpiring"));
+  assert.ok(notices.includes("EtcdCertificateExpiry"));
   const outputs = samples.map(({ output }) => output).join("");
   for (const notice of ["was rejected repeatedly", "self-signed certificate", "a throttle"]) {
-    assert.match(outputs, new RegExp(`^NOTICE .*${notice}`, "m"));
+    assert.ok(outputs.includes(notice), notice);
   }
 } finally {
   await Promise.all([...members.values()].map((member) => member.kill()));

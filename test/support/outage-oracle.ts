@@ -6,7 +6,7 @@
 // It knows only what the clients experienced, and nothing about the faults. An outage may end while
 // the status is being queried, so a wrong-looking answer counts only if the outage then continues.
 
-import { metCriticalAlerts, type Scrape } from "./critical-alerts.ts";
+import { isCriticalAlertMet, type Scrape } from "./critical-alerts.ts";
 
 export const OUTAGE_MS = 30_000;
 /** A failure at one member does not show that all still fail, so every client gets another try. */
@@ -107,7 +107,7 @@ export class OutageOracle {
 
   /** Checks scrapes of all members that were requested after `due` and have just arrived. */
   checkAlerts({ writes }: DueOutages, scrapes: readonly Scrape[], nowMs: number): void {
-    if (writes === undefined || metCriticalAlerts(scrapes).length > 0) return;
+    if (writes === undefined || isCriticalAlertMet(scrapes)) return;
     const detail = `no alert after ${seconds(nowMs - writes.sinceMs)} without a commit`;
     const confirmAtMs = nowMs + WRITE_OUTAGE_CONFIRMATION_MS;
     writes.suspicion ??= { confirmAtMs, rule: ALERT_IS_MET, detail };

@@ -3,6 +3,9 @@
 import { spawn } from "node:child_process";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { STATUSES } from "../../src/wire/health-report.ts";
+import { ALERT_SEVERITIES } from "../../src/wire/problem-table.ts";
+import { describeProblem } from "../../tools/docs/alerts.ts";
 import { killOnExit } from "./kill-on-exit.ts";
 import { findRoot } from "./repository.ts";
 import { atIntervals, until } from "./until.ts";
@@ -10,6 +13,37 @@ import { atIntervals, until } from "./until.ts";
 interface Sample {
   readonly metric: Readonly<Record<string, string>>;
   readonly value: readonly [number, string];
+}
+
+interface Health {
+  readonly status: string;
+  readonly faultTolerance: number;
+  /** Such as "warning peer-tls". */
+  readonly problems: string[];
+}
+
+/** Returns what `Prometheus.health` should, given the output of `etcdctl status -w json`. */
+export function healthOf(statusJson: string): { dashboard: Health; alerts: string[] } {
+  const report: {
+    status: string;
+    fault_tolerance?: number;
+    problems?: { code: string; severity: string }[];
+  } = JSON.parse(statusJson);
+  const { status, fault_tolerance: faultTolerance = 0 } = report;
+  const problems = distinct(
+    (report.problems ?? [])
+      // Only etcdctl can tell that an unreachable member is running.
+      .map((one) =>
+        one.code === "member-partitioned" ? { ...one, code: "member-unreachable" } : one,
+      )
+      .filter(({ code }) => describeProblem(code).alert !== undefined)
+      .map(({ severity, code }) => `${ALERT_SEVERITIES[severity]} ${code}`),
+  );
+  return { dashboard: { status, faultTolerance, problems }, alerts: problems };
+}
+
+function distinct(names: string[]): string[] {
+  return [...new Set(names)].sort();
 }
 
 export class Prometheus {
@@ -58,8 +92,31 @@ export class Prometheus {
     return response.data.result;
   }
 
+  /** Returns what the dashboard's first row and the active alerts say, like `healthOf`. */
+  async health(): Promise<{ dashboard: Health; alerts: string[] }> {
+    const { panels } = JSON.parse(readFileSync(join(findRoot(), "deploy/dashboard.json"), "utf8"));
+    const panel = (name: string): Promise<Sample[]> => {
+      const { targets } = panels.find(({ title }: { title: string }) => title === name);
+      return this.query(targets[0].expr.replace("$job", "etcd"));
+    };
+    const [[status], [tolerance], problems, alerts] = await Promise.all([
+      panel("Status"),
+      panel("Fault tolerance"),
+      panel("Problems"),
+      this.query('ALERTS{code!=""}'),
+    ]);
+    const namesOf = (samples: Sample[]): string[] =>
+      distinct(samples.map(({ metric }) => `${metric["severity"]} ${metric["code"]}`));
+    const dashboard = {
+      status: STATUSES[Number(status?.value[1])]!,
+      faultTolerance: Number(tolerance?.value[1] ?? -1),
+      problems: namesOf(problems),
+    };
+    return { dashboard, alerts: namesOf(alerts) };
+  }
+
   /** Returns the sorted names of the alerts that `query` selects. */
   async firing(query = 'ALERTS{alertstate="firing"}'): Promise<string[]> {
-    return [...new Set((await this.query(query)).map(({ metric }) => metric["alertname"]!))].sort();
+    return distinct((await this.query(query)).map(({ metric }) => metric["alertname"]!));
   }
 }

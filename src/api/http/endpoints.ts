@@ -183,13 +183,19 @@ class MetricsPage {
   scrape(): Promise<HttpResponse> {
     return new Promise((resolve, reject) => {
       this.#waiting.push({ resolve, reject });
-      this.#render();
+      this.#prepare();
     });
   }
 
-  #render(): void {
+  #prepare(): void {
     if (this.#isBusy || this.#waiting.length === 0) return;
     this.#isBusy = true;
+    const pending = [...new Set(this.#metrics.flatMap(({ prepare }) => prepare ?? []))];
+    const next = (): void => (pending.length === 0 ? this.#render() : pending.pop()!(next));
+    next();
+  }
+
+  #render(): void {
     const scrapers = this.#waiting.splice(0);
     const chunks = renderMetrics(this.#metrics, this.#includeNames());
     function* respond(): Steps {
@@ -212,7 +218,7 @@ class MetricsPage {
     }
     this.#clock.jobs.clients.runSteps(respond(), { operation: "/metrics", peer: null }, () => {
       this.#isBusy = false;
-      this.#render();
+      this.#prepare();
     });
   }
 }

@@ -26,6 +26,8 @@ export interface Metric {
   readonly kind: "counter" | "gauge" | "histogram";
   readonly help: string;
   readonly source: MetricSource;
+  /** Refreshes the source before a scrape. Must call `done` once, and soon. */
+  readonly prepare?: (done: () => void) => void;
 }
 
 /**

@@ -5,15 +5,16 @@
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { Counter, type Family, Gauge } from "../../base/metrics.ts";
 import type { JobQueue } from "../../io/job-queue.ts";
-import { selectorText } from "../../server/admission/throttle-keys.ts";
 import type { Archiver } from "../../server/backup/archiver.ts";
 import type { Backups } from "../../server/backup/backups.ts";
+import { groupBy } from "../../server/health/observation.ts";
 import type { Member } from "../../server/member/member.ts";
 import { prefixRows } from "../../server/usage/usage.ts";
 import { COLUMN_COUNT, Column } from "../../state/accounting/prefix-tree.ts";
 import { idText } from "../../state/members.ts";
-import type { ClientSelector, PeerLink, Resource } from "../../wire/generated/messages/quorate.ts";
-import { PROBLEMS, type ResourceKind } from "../../wire/problem-table.ts";
+import type { HealthReport, PeerLink, Resource } from "../../wire/generated/messages/quorate.ts";
+import { isLocalProblem, memberNameById, STATUSES } from "../../wire/health-report.ts";
+import { ALERT_SEVERITIES } from "../../wire/problem-table.ts";
 import { alarmName } from "../common/alarm-name.ts";
 import {
   counters,
@@ -38,6 +39,7 @@ export function memberMetrics({ member, health, guard, serverInfo }: MetricDeps)
     ...leaseMetrics(member),
     ...integrityMetrics(member),
     ...usageMetrics(member),
+    ...verdictMetrics(member),
     ...symptomMetrics(member),
     ...statusMetrics(member),
     ...linkMetrics(member),
@@ -50,18 +52,6 @@ function integrityMetrics(member: Member): Metric[] {
   const { scrubber, events } = member;
   return [
     ...gauges({
-      quorate_quarantined: [
-        "1 while this member is out of service because its database is corrupted.",
-        () => Number(member.status.isQuarantined),
-      ],
-      quorate_last_repair_timestamp_seconds: [
-        "Unix time at which this member last replaced its corrupted database; 0 if it never has.",
-        () => (events.timesOf("repair").at(-1) ?? 0) / 1000,
-      ],
-      quorate_diverged_members: [
-        "Number of members whose data differed from the majority's in the last consistency check. If no majority agrees, all members are counted.",
-        () => member.members.all().filter(({ id }) => member.consistency.hasDiverged(id)).length,
-      ],
       quorate_scrub_progress_ratio: [
         "Progress of the current database scrub, from 0 to 1.",
         () => scrubber.progress,
@@ -174,10 +164,6 @@ function compactionMetrics({ compactor, flowControl, writeQueue, backend }: Memb
 function diskHangMetrics({ diskHealth }: Member): Metric[] {
   return [
     ...gauges({
-      quorate_disk_hung: [
-        "1 while this member's disk is hung, or the member is still rejecting clients after a hang.",
-        () => Number(diskHealth.failsHealthChecks),
-      ],
       quorate_disk_hang_seconds: [
         "How long this member has been waiting for the WAL or the database without progress.",
         () => diskHealth.hang.waitMs / 1000,
@@ -535,19 +521,11 @@ const OTHER = "(other)";
 const HIDDEN = "(names hidden)";
 
 export function usageMetrics(member: Member): Metric[] {
-  const { backups, archiver, throttles, rateLimiter, maintenance } = member;
+  const { backups, archiver, rateLimiter, maintenance } = member;
   return [
     ...(backups === undefined ? [] : backupMetrics(backups)),
     ...(archiver === undefined ? [] : archiveMetrics(archiver)),
     ...gauges({
-      quorate_throttles_active: [
-        "Number of active throttles.",
-        (includeNames) =>
-          countByClient(
-            throttles.active.map(({ selector }) => selector),
-            includeNames,
-          ),
-      ],
       quorate_prefix_live_bytes: [
         "Size of the latest revisions of the keys under a prefix.",
         (includeNames) => prefixSamples(member, Column.LiveBytes, includeNames),
@@ -588,46 +566,20 @@ export function usageMetrics(member: Member): Metric[] {
   ];
 }
 
-/** A label per client lets an operator silence the alert about one client without the others. */
-function countByClient(clients: (ClientSelector | undefined)[], includeNames: boolean): Sample[] {
-  if (!includeNames || clients.length === 0) return [{ labels: {}, value: clients.length }];
-  const names = clients.map((client, at) =>
-    client && at < MAX_CLIENT_SERIES ? printable(selectorText(client)) : OTHER,
-  );
-  return [...new Set(names)].map((client) => ({
-    labels: { client },
-    value: names.filter((name) => name === client).length,
-  }));
-}
-
 const MEMORY_PRESSURE = { normal: 0, high: 1, exhausted: 2 } as const;
 
-function linkMetrics({ links, members, status }: Member): Metric[] {
+function linkMetrics({ links, members }: Member): Metric[] {
   const labelsOf = (id: bigint) => ({ member: members.find(id)?.name || idText(id) });
   const byPeer = (read: (link: PeerLink) => number) => (): Sample[] =>
     links.report().map((link) => ({ labels: labelsOf(link.memberId), value: read(link) }));
-  const roundTrips = (): Sample[] =>
-    links.report().map(({ memberId, roundTripUs }) => {
-      const hasLearner = status.isLearner || members.find(memberId)?.isLearner === true;
-      const labels = { ...labelsOf(memberId), learner: String(hasLearner) };
-      return { labels, value: roundTripUs / 1e6 };
-    });
   return gauges({
     quorate_peer_round_trip_seconds: [
-      "Median of the latest round trips to a peer, without delays in either process. 0 if unknown. The label learner is true if either end is a learner.",
-      roundTrips,
+      "Median of the latest round trips to a peer, without delays in either process. 0 if unknown.",
+      byPeer(({ roundTripUs }) => roundTripUs / 1e6),
     ],
     quorate_peer_disruptions: [
       "How often in the last minute the network delayed a peer's responses by at least 180 ms.",
       byPeer(({ disruptions }) => disruptions),
-    ],
-    quorate_peer_silent: [
-      "1 if a peer has not responded for at least 5 seconds.",
-      byPeer(({ silentMs }) => Number(silentMs > 0)),
-    ],
-    quorate_peer_blocked: [
-      "1 if a peer is running, but the link to it works in one direction only or drops large packets.",
-      byPeer(({ oneWay, dropsLargePackets }) => Number(oneWay || dropsLargePackets)),
     ],
     quorate_peer_clock_offset_seconds: [
       "A peer's wall clock minus this member's. 0 if unknown or within the measurement error.",
@@ -636,8 +588,48 @@ function linkMetrics({ links, members, status }: Member): Metric[] {
   });
 }
 
+/** This member's health report, from which deploy/alerts.yml derives the alerts. */
+function verdictMetrics({ health }: Member): Metric[] {
+  const fromReport =
+    (read: (report: HealthReport) => Sample[]) =>
+    (includeNames: boolean): Sample[] => {
+      const report = health.scrapedReport(includeNames ? "admin" : "unauthenticated");
+      return report === undefined ? [] : read(report);
+    };
+  const prepare = (done: () => void): void => health.prepareScrape(done);
+  return gauges({
+    quorate_health_status: [
+      "The status of the cluster as this member sees it: 0 for HEALTHY, 1 for DEGRADED, 2 for CRITICAL.",
+      fromReport(({ status }) => [{ labels: {}, value: STATUSES.indexOf(status) }]),
+    ],
+    quorate_fault_tolerance: [
+      "How many more voters can fail without quorum loss, as this member sees it. -1 if it cannot commit.",
+      fromReport(({ faultTolerance }) => [{ labels: {}, value: faultTolerance }]),
+    ],
+    quorate_problems: [
+      "Number of problems that this member reports, by code, severity, affected member and runbook. The label local is true for a problem of this member that a network partition would not explain.",
+      fromReport(problemSamples),
+    ],
+  }).map((metric) => ({ ...metric, prepare }));
+}
+
+/** Exports none of a problem's text, which can name keys and clients. */
+function problemSamples(report: HealthReport): Sample[] {
+  const labelSets = report.problems.map((problem) => ({
+    code: problem.code,
+    local: String(isLocalProblem(report, problem)),
+    member: problem.memberId === 0n ? "" : memberNameById(report, problem.memberId),
+    runbook: problem.runbook,
+    severity: ALERT_SEVERITIES[problem.severity]!,
+  }));
+  return groupBy(labelSets, JSON.stringify).map((same) => ({
+    labels: same[0],
+    value: same.length,
+  }));
+}
+
 /** The measurements behind the symptoms (server/health/symptoms.ts). */
-function symptomMetrics({ health, lockouts, metrics: { requests } }: Member): Metric[] {
+function symptomMetrics({ health, metrics: { requests } }: Member): Metric[] {
   const byType = (field: "total" | "failed") => (): Sample[] => [
     { labels: { type: "read" }, value: requests.reads[field] },
     { labels: { type: "write" }, value: requests.writes[field] },
@@ -665,26 +657,6 @@ function symptomMetrics({ health, lockouts, metrics: { requests } }: Member): Me
         "0 from a startup, an election, or 5 seconds of being paused or without a leader, until this member has caught up with a leader that has committed an entry.",
         () => Number(health.isCaughtUp),
       ],
-      quorate_locked_out_clients: [
-        "Number of clients that this member used to accept and now keeps rejecting, up to 10.",
-        (includeNames) =>
-          countByClient(
-            lockouts.list().map(({ client }) => client),
-            includeNames,
-          ),
-      ],
-      quorate_restart_risks: [
-        "Number of reasons why restarting this member would fail or split the cluster.",
-        () => health.restartRisks().length,
-      ],
-      quorate_recent_lost_leaders: [
-        "Leader changes in the last 15 minutes that were not leadership transfers.",
-        () => health.lostLeaderCount,
-      ],
-      quorate_recent_crashes: [
-        "How often this member has crashed or been killed in the last 15 minutes, since its last graceful restart.",
-        () => health.recentCrashes().length,
-      ],
     }),
     ...counters({
       quorate_requests_total: [
@@ -699,7 +671,7 @@ function symptomMetrics({ health, lockouts, metrics: { requests } }: Member): Me
   ];
 }
 
-/** The measurements behind `etcdctl status`, for alerts and dashboards. */
+/** The measurements behind `etcdctl status`, for dashboards. */
 function statusMetrics(member: Member): Metric[] {
   const { health, members, memory } = member;
   /** Resources for which `read` returns a negative value are omitted. */
@@ -708,7 +680,6 @@ function statusMetrics(member: Member): Metric[] {
       const value = read(resource);
       const labels = {
         kind: resource.kind,
-        runbook: PROBLEMS[resource.kind as ResourceKind].runbook,
         scope: printable(resource.scope),
         // A prefix can have a quota on both its bytes and its key count.
         unit: resource.unit,
@@ -724,17 +695,9 @@ function statusMetrics(member: Member): Metric[] {
       "Projected seconds until a resource is exhausted. Absent if that is more than a year away.",
       (includeNames) => samples(includeNames, ({ exhaustedInMs }) => exhaustedInMs / 1000),
     ],
-    quorate_setting_info: [
-      "Always 1. The labels hold a flag that should be the same on all members, and its value.",
-      () => health.settings.map(({ flag, value }) => ({ labels: { flag, value }, value: 1 })),
-    ],
     quorate_memory_pressure: [
       "0 if normal, 1 if memory is nearly exhausted, 2 if new keys and leases are being rejected.",
       () => MEMORY_PRESSURE[memory.stats()?.pressure ?? "normal"],
-    ],
-    quorate_backup_failing: [
-      "1 if the last backup failed, is overdue, or cannot be checked at the destination.",
-      () => Number(health.backup()?.failing ?? false),
     ],
     quorate_cpu_starvation_ratio: [
       "Fraction of the last 30 seconds in which the process had work to do but was not running.",
@@ -793,10 +756,6 @@ function backupMetrics(backups: Backups): Metric[] {
         "Age of the newest verified backup; NaN if there is none.",
         () => backups.ageSeconds,
       ],
-      quorate_backup_lost: [
-        "1 if the member has found within the last hour that its backups had disappeared.",
-        () => Number(backups.lostAgoMs > 0),
-      ],
       quorate_backup_unchecked_seconds: [
         "Time since the newest backup was last seen, if the destination cannot be listed; otherwise 0.",
         () => backups.uncheckedMs / 1000,
@@ -823,10 +782,6 @@ function backupMetrics(backups: Backups): Metric[] {
 function archiveMetrics(archiver: Archiver): Metric[] {
   return [
     ...gauges({
-      quorate_backup_continuous_failing: [
-        "1 if the latest point that continuous backup can restore is more than 30 seconds old.",
-        () => Number(archiver.health().failing),
-      ],
       quorate_backup_continuous_age_seconds: [
         "Age of the latest point that continuous backup can restore; NaN if there is none since startup.",
         () => {

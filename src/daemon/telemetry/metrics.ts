@@ -213,26 +213,7 @@ export function tlsMetrics(expiry: ExpiryMonitor, handshakes: HandshakeQueue): M
     ...gauges({
       quorate_certificate_expiry_timestamp_seconds: [
         "Unix time at which the certificate in a file expires. For a bundle, this is the earliest expiry among the certificates in use. An unusable file does not replace the certificate in use.",
-        (includeNames) =>
-          expirySamples(expiry.files(), includeNames, (file) => file.expiresUnixMs / 1000),
-      ],
-      quorate_certificate_renewal_due: [
-        "1 if the certificate in a file is in its last 30 days and in the last tenth of its lifetime. Absent for self-generated certificates.",
-        (includeNames) => {
-          const files = expiry.files().filter(({ kind }) => kind !== "self-signed");
-          return expirySamples(files, includeNames, renewalDue);
-        },
-      ],
-      quorate_client_certificate_renewal_due: [
-        "1 if a connected client's certificate is due for renewal. Covers the three that are due first.",
-        (includeNames) => {
-          // If two clients get the same label, the one that is due first is added last and wins.
-          const clients = expiry.clients().reverse();
-          const due = new Map(
-            clients.map((one) => [includeNames ? one.subject : "", renewalDue(one)]),
-          );
-          return [...due].map(([client, value]) => ({ labels: { client }, value }));
-        },
+        (includeNames) => expirySamples(expiry.files(), includeNames),
       ],
       quorate_tls_handshakes_pending: [
         "Number of connections waiting for a TLS handshake, on all ports.",
@@ -248,23 +229,15 @@ export function tlsMetrics(expiry: ExpiryMonitor, handshakes: HandshakeQueue): M
   ];
 }
 
-function renewalDue({ renewByUnixMs }: CertificateExpiry): number {
-  return Number(Date.now() >= renewByUnixMs);
-}
-
 /** A path can reveal the data directory, so without names the label is only the file's name. */
-function expirySamples(
-  files: readonly CertificateExpiry[],
-  includeNames: boolean,
-  read: (file: CertificateExpiry) => number,
-): Sample[] {
+function expirySamples(files: readonly CertificateExpiry[], includeNames: boolean): Sample[] {
   // If two files get the same labels, the one that expires first is added last and wins.
   const samples = new Map<string, Sample>();
   const latestFirst = files.toSorted((a, b) => b.expiresUnixMs - a.expiresUnixMs);
   for (const expiry of latestFirst) {
     const { port, source } = expiry;
     const file = includeNames ? source : basename(source);
-    samples.set(`${port} ${file}`, { labels: { port, file }, value: read(expiry) });
+    samples.set(`${port} ${file}`, { labels: { port, file }, value: expiry.expiresUnixMs / 1000 });
   }
   return [...samples.values()];
 }

@@ -17,7 +17,7 @@ import type { Logger } from "../../base/log.ts";
 import { printable } from "../../base/printable.ts";
 import type { Clock, Network } from "../../io/io.ts";
 import { PeerError } from "../../io/peer-error.ts";
-import { all, runJob, type Task, type TaskScope } from "../../io/task.ts";
+import { all, race, runJob, sleep, type Task, type TaskScope, waitFor } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
@@ -77,6 +77,12 @@ import type { WaitMonitor } from "./wait-monitor.ts";
 const PROBE_CACHE_MS = 1000;
 /** Requests within this time share one report, because 1,000 reports take about 500 ms to build. */
 const REPORT_CACHE_MS = 100;
+/** Scrapes need no login, so they cause a round of probes at most this often. */
+const SCRAPE_PROBE_INTERVAL_MS = 5000;
+/** A peer that does not respond must not make this member's scrape time out. */
+const MAX_SCRAPE_WAIT_MS = 500;
+/** Covers the longest scrape interval that Prometheus supports. */
+const MAX_SCRAPED_PROBE_AGE_MS: number = 5 * 60_000;
 /** A backup is overdue after two intervals, plus the time that a large one may take. */
 const BACKUP_OVERDUE_INTERVALS = 2;
 const MAX_BACKUP_DURATION_MS: number = 60 * 60_000;
@@ -146,7 +152,7 @@ interface Waiter {
 }
 
 export class Health {
-  readonly settings: Setting[];
+  readonly #settings: Setting[];
   readonly #deps: HealthDeps;
   readonly #requestWindow = new RequestWindow();
   /** Callers that are waiting for the current round of probes. Undefined between rounds. */
@@ -158,7 +164,7 @@ export class Health {
 
   constructor(deps: HealthDeps) {
     this.#deps = deps;
-    this.settings = sharedSettings(deps.options, deps.state.quota.quotaBytes);
+    this.#settings = sharedSettings(deps.options, deps.state.quota.quotaBytes);
   }
 
   /** Samples the cumulative request counts, for the failed-request rate. */
@@ -172,9 +178,9 @@ export class Health {
    * `Errors.Stopped` if the member stops first.
    */
   report(audience: Audience, done: Waiter["done"]): void {
-    const { clock, tasks } = this.#deps;
-    const latest = this.#probes;
-    if (latest !== undefined && clock.monotonicMs() - latest.startedMs < PROBE_CACHE_MS) {
+    const { tasks } = this.#deps;
+    const latest = this.#probesWithin(PROBE_CACHE_MS);
+    if (latest !== undefined) {
       done(this.#cachedReport(audience, latest));
       return;
     }
@@ -189,6 +195,29 @@ export class Health {
       for (const waiter of waiting) waiter.done(Errors.Stopped);
     };
     tasks.serve("health report", this.#probeAndRespond(waiting), rejectRemaining, undefined);
+  }
+
+  /** Refreshes what `scrapedReport` is based on. Probes that take long serve the next scrape. */
+  prepareScrape(done: () => void): void {
+    const { clock, tasks } = this.#deps;
+    if (this.#probesWithin(SCRAPE_PROBE_INTERVAL_MS) !== undefined) {
+      done();
+      return;
+    }
+    const probed = waitFor((resume) => this.report("unauthenticated", () => resume()));
+    tasks.serve("scrape", race([probed, sleep(clock, MAX_SCRAPE_WAIT_MS)]), done, undefined);
+  }
+
+  /** Returns a report from the latest probes, or undefined if there are no recent ones. */
+  scrapedReport(audience: Audience): HealthReport | undefined {
+    const probes = this.#probesWithin(MAX_SCRAPED_PROBE_AGE_MS);
+    return probes && this.#cachedReport(audience, probes);
+  }
+
+  #probesWithin(maxAgeMs: number): Probes | undefined {
+    const probes = this.#probes;
+    const isRecent = probes && this.#deps.clock.monotonicMs() - probes.startedMs < maxAgeMs;
+    return isRecent ? probes : undefined;
   }
 
   /** Removes each caller from `waiting` when it responds to it. */
@@ -269,8 +298,8 @@ export class Health {
       requests: this.#requestWindow.recent(this.#deps.metrics.requests.totals()),
       waits: this.waits(),
       lockedOutClients: this.#deps.lockouts.list(),
-      restartRisks: this.restartRisks(stats),
-      recentCrashes: this.recentCrashes().length,
+      restartRisks: this.#restartRisks(stats),
+      recentCrashes: this.#recentCrashes().length,
       trustedCas: stats?.trustedCas ?? [],
       peerPortAdmitsClients:
         stats?.peerPortAdmitsClients === true && this.#deps.state.authStore.isEnabled,
@@ -282,7 +311,7 @@ export class Health {
       starvedPercent: Math.floor(100 * this.#deps.starvation.starvedRatio),
       backup: this.backup(),
       evictedDataPaths: this.#evictedDataPaths(),
-      settings: this.settings,
+      settings: this.#settings,
       ...admission.report(),
       ...diskHealth.report(),
       ...this.#deps.placement.report(),
@@ -301,15 +330,11 @@ export class Health {
     return this.#deps.waits.report();
   }
 
-  get lostLeaderCount(): number {
-    return this.#deps.elections.unplannedCount;
-  }
-
   get isCaughtUp(): boolean {
     return this.#deps.waits.isCaughtUp;
   }
 
-  restartRisks(stats: ProcessStats | undefined = this.#deps.processStats?.()): RestartRisk[] {
+  #restartRisks(stats: ProcessStats | undefined): RestartRisk[] {
     // --force-new-cluster has no effect on a member without peers.
     const hasPeers = this.#deps.state.members.all().length > 1;
     return (stats?.restartRisks ?? []).filter(
@@ -318,7 +343,7 @@ export class Health {
   }
 
   /** Returns the recent startups that followed a crash, except those before a graceful restart. */
-  recentCrashes(): ClusterEvent[] {
+  #recentCrashes(): ClusterEvent[] {
     const { events, clock } = this.#deps;
     const nowMs = Math.round(clock.wallMs());
     const sinceMs = nowMs - 60_000 * THRESHOLDS.recentMinutes;

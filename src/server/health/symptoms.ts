@@ -1,6 +1,6 @@
 // The symptoms: what clients experience, measured without any assumption about the cause. A symptom
 // always degrades the status, so an outage that no cause check (problems.ts) anticipates is still
-// reported. deploy/alerts.yml tests the same measurements.
+// reported.
 //
 //   symptom                               measured by
 //   writes do not commit                  wait-monitor.ts

@@ -114,14 +114,10 @@ test("a typo stops a rolling change, and a member is moved and removed", async (
   assert.doesNotMatch(await hosts.run("n1", "etcdctl member list"), /n3/);
 });
 
-/** Metrics that a healthy cluster without TLS or continuous backup does not have. */
+/** Metrics that a new and healthy cluster does not have. */
 const ABSENT_METRICS = [
-  "etcd_debugging_server_alarms",
   "quorate_auto_maintenance_actions_total",
-  "quorate_backup_continuous_failing",
-  "quorate_certificate_expiry_timestamp_seconds",
-  "quorate_certificate_renewal_due",
-  "quorate_client_certificate_renewal_due",
+  "quorate_problems",
   "quorate_resource_exhaustion_seconds",
 ];
 

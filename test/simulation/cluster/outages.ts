@@ -34,7 +34,7 @@ const RETRY_MS: readonly number[] = [500, 3000];
 /** By then, a cluster without faults has formed. */
 const STARTUP_MS = 20_000;
 const KEY = Buffer.from("probe");
-const ALERT_METRICS = /^(quorate_(wait_seconds|caught_up)|etcd_server_(is|has)_leader)$/;
+const ALERT_METRICS = /^quorate_(caught_up|fault_tolerance|health_status|problems)$/;
 
 /** The process that each node was running when the status was last requested, if any. */
 type QueriedMembers = Map<SimNode, Member | undefined>;
@@ -120,23 +120,32 @@ function withoutCauseChecks(report: HealthReport, { status }: Member): HealthRep
 }
 
 function checkAlerts(cluster: SimCluster, oracle: OutageOracle, due: DueOutages): void {
-  const pages = new Map<SimNode, Scrape>();
-  for (const node of cluster.nodes) {
-    if (node.isUp) node.machine.clock.whenAwake(() => pages.set(node, scrape(node)));
-    else pages.set(node, undefined);
-  }
-  cluster.runUntil(() => pages.size === cluster.nodes.length, QUERY_TIMEOUT_MS);
-  const scrapes = cluster.nodes.map((node) => pages.get(node));
+  const scrapes = scrapeAll(cluster.nodes, (isDone) => cluster.runUntil(isDone, QUERY_TIMEOUT_MS));
   oracle.checkAlerts(due, scrapes, cluster.world.nowMs);
   cluster.count("check alerts during an outage");
 }
 
-function scrape({ member, api }: SimNode): Scrape {
-  if (member === undefined || api === undefined) return undefined;
-  const serverInfo = { runtimeVersion: "", featureGates: [] };
-  const metrics = memberMetrics({ member, health: api.health, guard: api.guard, serverInfo });
-  const needed = metrics.filter(({ name }) => ALERT_METRICS.test(name));
-  return [...renderMetrics(needed, /* includeNames */ false)].join("");
+/** Returns each node's metrics that the alerts use. `runUntil` must run the cluster. */
+export function scrapeAll(
+  nodes: readonly SimNode[],
+  runUntil: (isDone: () => boolean) => void,
+): Scrape[] {
+  const pages = new Map<SimNode, Scrape>();
+  for (const node of nodes) {
+    const { member, api } = node;
+    if (member === undefined || api === undefined) {
+      pages.set(node, undefined);
+      continue;
+    }
+    const serverInfo = { runtimeVersion: "", featureGates: [] };
+    const metrics = memberMetrics({ member, health: api.health, guard: api.guard, serverInfo });
+    const needed = metrics.filter(({ name }) => ALERT_METRICS.test(name));
+    const render = () =>
+      pages.set(node, [...renderMetrics(needed, /* includeNames */ false)].join(""));
+    node.machine.clock.whenAwake(() => member.health.prepareScrape(render));
+  }
+  runUntil(() => pages.size === nodes.length);
+  return nodes.map((node) => pages.get(node));
 }
 
 function expectHealthy(cluster: SimCluster): void {

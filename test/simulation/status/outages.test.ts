@@ -2,24 +2,20 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { renderMetrics } from "../../../src/api/http/exposition.ts";
-import { memberMetrics } from "../../../src/api/metrics/metrics.ts";
+import { PeerError } from "../../../src/io/peer-error.ts";
 import { evaluateCluster } from "../../../src/server/health/problems.ts";
 import { MessageType } from "../../../src/wire/generated/messages/raft.ts";
-import { CRITICAL_ALERTS } from "../../support/critical-alerts.ts";
+import { isUnavailable, type Scrape } from "../../support/critical-alerts.ts";
+import { scrapeAll } from "../cluster/outages.ts";
 import { dropMessages } from "../roles.ts";
 import { TestCluster } from "../test-cluster.ts";
 
-/** Evaluates the condition of EtcdWritesNotCommitting. */
+function scrape(cluster: TestCluster): Scrape[] {
+  return scrapeAll(cluster.nodes, (isDone) => cluster.world.runUntil(isDone, /* limitMs */ 600));
+}
+
 function isAlerting(cluster: TestCluster): boolean {
-  const pages = cluster.running.map((member) => {
-    const { health, guard } = cluster.node(cluster.numberOf(member)).api!;
-    const serverInfo = { runtimeVersion: "", featureGates: [] };
-    const metrics = memberMetrics({ member, health, guard, serverInfo });
-    const needed = metrics.filter(({ name }) => /wait_seconds|caught_up|_leader$/.test(name));
-    return [...renderMetrics(needed, /* includeNames */ false)].join("");
-  });
-  return CRITICAL_ALERTS["EtcdWritesNotCommitting"]!.isMet(pages, cluster.size);
+  return isUnavailable(scrape(cluster));
 }
 
 /** Returns m1's summary as it would be without any cause check. */
@@ -94,4 +90,27 @@ test("repeated pauses are a symptom, but a single one is not", () => {
   assert.match(symptomSummary(cluster), /^m3 is pausing repeatedly/);
   cluster.world.runFor(11_000);
   assert.match(symptomSummary(cluster), /can tolerate 1/);
+});
+
+test("the first scrape reports failing handshakes, although the Raft streams still work", () => {
+  const cluster = TestCluster.started({ size: 3, status: true });
+  for (const to of [2, 3]) cluster.failProbes(1, to, new PeerError("tls", "secret"));
+  assert.deepEqual(scrape(cluster)[0]!.match(/^quorate.*/gm), [
+    "quorate_caught_up 1",
+    "quorate_fault_tolerance 0",
+    "quorate_health_status 1",
+    'quorate_problems{code="peer-tls",local="false",member="m2",runbook="certificates",severity="warning"} 1',
+    'quorate_problems{code="peer-tls",local="false",member="m3",runbook="certificates",severity="warning"} 1',
+  ]);
+});
+
+test("scrapes share their probes, do not wait for frozen peers, and need no quorum", (t) => {
+  const cluster = TestCluster.started({ size: 3, status: true });
+  const polls = t.mock.method(cluster.member(1).peerStatus, "poll");
+  for (const id of [2n, 3n]) cluster.world.machine(id).pause(60_000);
+  cluster.world.runFor(30_000);
+  const pages = Array.from({ length: 7 }, () => scrape(cluster)[0]!);
+  assert.doesNotMatch(pages[0]!, /health_status/, "the status is not known yet");
+  assert.match(pages[6]!, /^quorate_health_status 2.*code="no-quorum"/ms);
+  assert.equal(polls.mock.callCount(), 1);
 });

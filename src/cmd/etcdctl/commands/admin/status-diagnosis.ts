@@ -13,7 +13,12 @@ import {
   newHealthReport,
   type Problem,
 } from "../../../../wire/generated/messages/quorate.ts";
-import { displayName, memberNameById, summarize } from "../../../../wire/health-report.ts";
+import {
+  displayName,
+  isLocalProblem,
+  memberNameById,
+  summarize,
+} from "../../../../wire/health-report.ts";
 import { hasCode, newProblem, type Severity } from "../../../../wire/problem-table.ts";
 import type { FailureExplanation } from "./status-tls.ts";
 
@@ -268,14 +273,7 @@ function mergeReport(merged: HealthReport, other: HealthReport): void {
   const isolated = partitionedProblem(merged, memberId, `responds to this client ${state}`);
   const isUnreachable = (problem: Problem): boolean =>
     hasCode(problem, "member-unreachable") && problem.memberId === memberId;
-  // The member is unreachable for its peers, so only its own report covers local problems, such as
-  // certificates and disks.
-  const localProblems = other.problems.filter(
-    (problem) =>
-      problem.memberId === memberId &&
-      !hasCode(problem, "no-quorum", "no-leader") &&
-      problem.runbook !== "network",
-  );
+  const localProblems = other.problems.filter((problem) => isLocalProblem(other, problem));
   // A `HealthReport` lists members, and each of them has a nested `report` about that member alone.
   const selfReported = other.members.find(({ id }) => id === memberId);
   const status = merged.problems.some(isUnreachable) ? "partitioned" : member.status;

@@ -7,6 +7,7 @@ import {
   type HealthReport,
   HealthReport_DESCRIPTOR,
 } from "../../../../wire/generated/messages/quorate.ts";
+import { STATUSES } from "../../../../wire/health-report.ts";
 import { hasCode } from "../../../../wire/problem-table.ts";
 import { STATUS_PING_PAYLOAD } from "../../../../wire/rpc.ts";
 import { Code } from "../../../../wire/status.ts";
@@ -22,8 +23,6 @@ import {
 } from "./status-diagnosis.ts";
 import { statusScreen } from "./status-screen.ts";
 
-/** The exit codes follow the Nagios plugin convention. */
-const EXIT_CODES: Readonly<Record<string, number>> = { HEALTHY: 0, DEGRADED: 1, CRITICAL: 2 };
 const EXIT_UNKNOWN = 3;
 
 const AUTH_CODES: readonly (Code | undefined)[] = [
@@ -154,8 +153,8 @@ Exit codes:
         const text = error instanceof Exit ? error.text : errorText(error);
         throw new Exit(EXIT_UNKNOWN, text, { cause: error });
       }
-      const code = EXIT_CODES[report.status] ?? EXIT_UNKNOWN;
-      if (code !== 0) throw new Exit(code);
+      const code = STATUSES.indexOf(report.status);
+      if (code !== 0) throw new Exit(code < 0 ? EXIT_UNKNOWN : code);
     };
   },
 };
