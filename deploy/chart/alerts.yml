@@ -393,6 +393,20 @@ groups:
         annotations:
           summary: "{{ with $labels.member }}{{ . }}: {{ end }}The cluster has two voters, and needs both."
           runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdFilesDeleted
+        expr: job:quorate_problems:max{code="files-deleted", severity="critical"}
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}The database or the WAL of a running member has been deleted, moved or replaced."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdTaskFailing
+        expr: job:quorate_problems:max{code="task-failing", severity="warning"}
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}A background task has failed 3 times in a row, or is long overdue."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
       - alert: EtcdForceNewCluster
         expr: job:quorate_problems:max{code="force-new-cluster", severity="warning"}
         for: 10m
@@ -433,7 +447,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ with $labels.member }}{{ . }}: {{ end }}The last automatic backup failed, is overdue or cannot be checked."
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}An automatic backup has failed twice in a row, is overdue or cannot be checked."
           runbook_url: docs/runbooks/{{ $labels.runbook }}.md
       - alert: EtcdContinuousBackupFailing
         expr: job:quorate_problems:max{code="continuous-backup-failing", severity="warning"}

@@ -27,6 +27,8 @@ import { isSecure, urlTexts } from "../config/urls.ts";
 import type { Clock, Timer } from "../io/io.ts";
 import { SharedBudget } from "../io/shared-budget.ts";
 import { stallMeter } from "../io/stall-meter.ts";
+import { repeat } from "../io/supervise.ts";
+import { fromSync } from "../io/task.ts";
 import { JsonGateway } from "../net/gateway/gateway.ts";
 import { GrpcMetrics } from "../net/grpc/metrics.ts";
 import type { AccessRules } from "../net/http1/web-requests.ts";
@@ -83,6 +85,7 @@ const METRICS_ACCESS: AccessRules = { cors: null, hostWhitelist: [] };
  * a quorum is available, the member joins sooner than this.
  */
 const STATUS_DELAY_MS = 3000;
+const AUDIT_CHECK_INTERVAL_MS = 30_000;
 /**
  * Matches the first bytes sent by the web console and by `etcdctl status`. Until the member has
  * joined the cluster, and while it sheds its gRPC clients, only connections that match are served.
@@ -232,6 +235,11 @@ export class ClientPorts {
       const servers = this.#serveClients({ methods, http, grpcMetrics, access, admitsOnly });
       shedWhileStalled(servers, member.diskHealth);
     };
+    const { auditFile } = this.#deps;
+    if (auditFile !== undefined) {
+      const check = () => fromSync(() => auditFile.checkWritable());
+      repeat(member, { name: "audit log", periodMs: AUDIT_CHECK_INTERVAL_MS }, check);
+    }
     this.#status = member.status;
     this.#lockouts = member.lockouts;
     member.status.isJoining = true;

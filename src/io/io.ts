@@ -137,6 +137,8 @@ export interface File {
   tryLock(kind: "exclusive" | "shared"): boolean;
   /** Returns the number of hard links to the file. */
   linkCount(): number;
+  /** Returns false if `path` is known to lead to another file, or to none. Never throws. */
+  isAt(path: string): boolean;
   /**
    * Returns true if the file is known to be open through another descriptor, for example in `cp`.
    * Only Linux reports this, and not on network file systems.

@@ -169,6 +169,10 @@ class MemoryFile implements File {
     setImmediate(done, null);
   }
 
+  isAt(): boolean {
+    return true;
+  }
+
   linkCount(): number {
     return 1;
   }

@@ -432,6 +432,16 @@ class NodeFile extends FileReader implements File {
     });
   }
 
+  isAt(path: string): boolean {
+    try {
+      const own = fs.fstatSync(this.#descriptor, { bigint: true });
+      const named = fs.statSync(path, { bigint: true, throwIfNoEntry: false });
+      return own.ino === named?.ino && own.dev === named.dev;
+    } catch {
+      return true;
+    }
+  }
+
   linkCount(): number {
     return withFileError("stat", this.path, () => fs.fstatSync(this.#descriptor).nlink);
   }

@@ -22,7 +22,7 @@
 // - A `finally` block must not wait, because JavaScript would then resume its caller as if nothing
 //   had been canceled. Use `withCleanup` for cleanup that takes time.
 // - An error that a spawned task does not catch stops the process. Catch errors with `attempt`,
-//   which lets failed assertions through.
+//   which lets failed assertions through. Instead of only logging an error, use supervise.ts.
 // - A task that fails throws, with `RpcFailure` if the error is meant for a client. Only the
 //   outcome of a request to a peer is returned, because its caller compares or retries it.
 
@@ -86,6 +86,11 @@ export function acquire<T>(
       isAbandoned = true;
     };
   });
+}
+
+/** Wraps synchronous code, for a function that takes a task. */
+export function fromSync<T>(run: () => T): Task<T> {
+  return waitFor<T>((resume) => resume(run()));
 }
 
 export function sleep(clock: Pick<Clock, "after">, delayMs: number): Task {
@@ -292,8 +297,18 @@ export interface TaskHandle {
   cancel(): void;
 }
 
+/** Work that has not succeeded yet; see supervise.ts. */
+export interface SupervisedRun {
+  readonly name: string;
+  readonly periodMs: number;
+  readonly startedMs: number;
+  failures: number;
+  error: string;
+}
+
 /** Owns running tasks, so that shutdown can cancel them and wait for their cleanup. */
 export class TaskScope {
+  readonly supervised: Set<SupervisedRun> = new Set();
   /** The running tasks and their names, oldest first. */
   readonly #running = new Map<Fiber<unknown>, string>();
   readonly #ended = new Condition();

@@ -41,6 +41,11 @@ export class TrackedDisk implements Disk {
     return [...this.#files].map(({ file }) => file.path);
   }
 
+  /** Reports whether `path` leads to one of the open files, whatever its name was then. */
+  hasOpen(path: string): boolean {
+    return [...this.#files].some(({ file }) => file.isAt(path));
+  }
+
   /** Returns the live counts for a directory and the files directly in it. */
   activityIn(directory: string): DirectoryActivity {
     const key = join(directory, ".");
@@ -217,6 +222,7 @@ function disable(file: File): void {
     writeBlocking: fail,
     syncBlocking: fail,
     truncate: fail,
+    isAt: () => true,
     linkCount: fail,
     isOpenElsewhere: fail,
     tryLock: fail,

@@ -32,22 +32,6 @@ describe("DataDir", () => {
     }
   });
 
-  it("continues when old files cannot be removed", () => {
-    const { disk } = setUp();
-    const directory = DataDir.open(disk, silentLogger, NO_WAL_DIR);
-    for (const index of [1, 2]) {
-      disk.open(directory.receivedDatabasePath(index), { mode: "create" }).close();
-    }
-    for (const operation of ["list", "remove"] as const) {
-      disk.failAt(operation, 1, "EIO");
-      Job.runSync(directory.purgeSnapshots(1));
-      disk.failAt(operation, 1, "EIO");
-      directory.removeReceivedDbsBefore(2);
-    }
-    Job.runSync(directory.purgeSnapshots(1));
-    assert.deepEqual(disk.list(directory.snapDirectory), ["0000000000000002.snap.db"]);
-  });
-
   it("finds existing files, even with a separate WAL directory", () => {
     const { disk, world } = setUp();
     const options = { dataDir: "/data", walDir: "/fast/wal" };

@@ -130,13 +130,9 @@ export class DataDir {
     return renames ? errors.length : 0;
   }
 
-  /** Deletes old snapshot files. Stops at the first failure. */
-  *purgeSnapshots(maxCount: number): Steps {
-    try {
-      yield* purgeSnapshots(this.#disk, this.#log, this.snapDirectory, maxCount);
-    } catch (error) {
-      this.#logPurgeFailure(error);
-    }
+  /** Deletes old snapshot files. Throws at the first failure. */
+  purgeSnapshots(maxCount: number): Steps {
+    return purgeSnapshots(this.#disk, this.#log, this.snapDirectory, maxCount);
   }
 
   /** Returns the path for the database that accompanies the leader's snapshot at `index`. */
@@ -164,22 +160,7 @@ export class DataDir {
   }
 
   removeReceivedDbsBefore(index: number): void {
-    this.#tryRemove(() =>
-      removeReceivedDbsBefore(this.#disk, this.#log, this.snapDirectory, index),
-    );
-  }
-
-  /** Logs and ignores failures, because the files are unused and the next startup retries. */
-  #tryRemove(remove: () => void): void {
-    try {
-      remove();
-    } catch (error) {
-      this.#logPurgeFailure(error);
-    }
-  }
-
-  #logPurgeFailure(error: unknown): void {
-    this.#log.warn("failed to purge", { path: this.snapDirectory, error });
+    removeReceivedDbsBefore(this.#disk, this.#log, this.snapDirectory, index);
   }
 }
 

@@ -55,6 +55,7 @@ export function summarize(
 /** See `MemberHealth.status` in proto/quorate.proto. */
 export type MemberState =
   | ("healthy" | "reachable" | "degraded" | "lagging" | "no leader" | "needs snapshot" | "hung")
+  | "files deleted"
   | ("diverged" | "quarantined" | "unreachable" | "TLS error" | "not started" | "partitioned");
 
 const WORKING: readonly string[] = ["healthy", "reachable", "degraded"] satisfies MemberState[];

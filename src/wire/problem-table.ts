@@ -23,7 +23,7 @@ type Runbook =
   | ("cpu-starvation" | "database-space" | "disk-space" | "failed-requests" | "locked-out-client")
   | ("member-down" | "memory" | "network" | "no-fault-tolerance" | "no-leader" | "not-serving")
   | ("quorum-loss" | "runaway-client" | "slow-disk" | "split-brain" | "hung-disk")
-  | "unsafe-restart";
+  | ("unsafe-restart" | "task-failing");
 
 export type ResourceKind =
   | ("backend-quota" | "prefix-quota" | "disk" | "inodes")
@@ -34,7 +34,7 @@ export type ProblemCode =
   | ("member-unreachable" | "member-not-started" | "member-previous-incarnation" | "peer-tls")
   | ("member-crashed" | "repeated-snapshots" | "leader-changes")
   | ("quarantined" | "diverged" | "no-space" | "member-repaired" | "evicted-data" | ResourceKind)
-  | ("disk-hung" | "slow-disk" | "cpu-starvation" | "clock-skew")
+  | ("disk-hung" | "slow-disk" | "cpu-starvation" | "clock-skew" | "task-failing" | "files-deleted")
   | ("member-moved" | `link-${"mtu" | "one-way" | "down" | "lossy" | "slow"}`)
   | ("no-fault-tolerance" | "force-new-cluster" | "tls-files-unusable" | "certificate-expiry")
   | ("backup-failed" | "continuous-backup-failing" | "backup-lost" | "retention-cut-short")
@@ -120,7 +120,7 @@ export const PROBLEMS: Readonly<Record<ProblemCode, ProblemType>> = {
   connections: risk(["WARNING", "CRITICAL"], "runaway-client"),
 
   /** A disk has stopped completing writes. Critical if too few disks remain for a quorum. */
-  "disk-hung": cause(["WARNING", "CRITICAL"], "hung-disk", notFollowing),
+  "disk-hung": cause(["WARNING", "CRITICAL"], "hung-disk", [...notFollowing, "task-failing"]),
   /** WAL writes keep taking over 100 ms. */
   "slow-disk": cause(["WARNING"], "slow-disk", ["repeated-snapshots", "leader-changes"]),
   /** A member has waited for a CPU for over 15% of the last 30 s. */
@@ -142,13 +142,17 @@ export const PROBLEMS: Readonly<Record<ProblemCode, ProblemType>> = {
 
   /** The cluster has two voters, and needs both. */
   "no-fault-tolerance": risk(["WARNING"], "no-fault-tolerance"),
+  /** The database or the WAL of a running member has been deleted, moved or replaced. */
+  "files-deleted": risk(["CRITICAL"], "unsafe-restart", ["task-failing"]),
+  /** A background task has failed 3 times in a row, or is long overdue. */
+  "task-failing": risk(["WARNING"], "task-failing"),
   /** A member that has peers is running with `--force-new-cluster`. */
   "force-new-cluster": risk(["WARNING"], "unsafe-restart"),
   /** A member would fail to start with its current TLS files. */
   "tls-files-unusable": risk(["WARNING"], "unsafe-restart"),
   /** A certificate is about to expire. A notice if it is a client's, or self-generated. */
   "certificate-expiry": risk(["NOTICE", "WARNING", "CRITICAL"], "certificates"),
-  /** The last automatic backup failed, is overdue or cannot be checked. */
+  /** An automatic backup has failed twice in a row, is overdue or cannot be checked. */
   "backup-failed": risk(["WARNING"], "backup-failed"),
   /** Continuous backup is more than 30 s behind. */
   "continuous-backup-failing": risk(["WARNING"], "backup-failed"),

@@ -73,6 +73,8 @@ export class SimDisk implements Disk {
   syncMs: readonly [number, number];
   /** The number of calls so far, by kind and in total. */
   readonly calls: Record<Operation | "any", number> = newCounts();
+  /** Decides whether a call fails with EIO, in addition to those that `failAt` has selected. */
+  shouldFail: (operation: Operation, path: string) => boolean = () => false;
   #root = new SimDirectoryNode();
   #faults: Fault[] = [];
   #callsUntilPowerLoss = Infinity;
@@ -244,6 +246,10 @@ export class SimDisk implements Disk {
     return this.#find(path) !== undefined;
   }
 
+  leadsTo(path: string, node: SimNode): boolean {
+    return this.#find(path) === node;
+  }
+
   isDirectory(path: string): boolean {
     return this.#find(path)?.kind === "directory";
   }
@@ -348,6 +354,7 @@ export class SimDisk implements Disk {
       if (fault.operation !== "any" && fault.operation !== operation) continue;
       if (--fault.remaining === 0) failed = fault;
     }
+    if (this.shouldFail(operation, path)) failed ??= { operation, code: "EIO", remaining: 0 };
     if (failed === undefined) return null;
     this.#faults = this.#faults.filter((fault) => fault.remaining > 0);
     if (operation === "remove") this.failedRemovals.add(path);
@@ -525,6 +532,10 @@ export class SimFile implements File {
       }
       done(error);
     });
+  }
+
+  isAt(path: string): boolean {
+    return this.#disk.leadsTo(path, this.#node);
   }
 
   linkCount(): number {

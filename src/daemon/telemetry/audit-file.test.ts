@@ -1,11 +1,13 @@
 import assert from "node:assert/strict";
-import { readFileSync, renameSync, statSync } from "node:fs";
+import { readFileSync, renameSync, rmSync, statSync, symlinkSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { SteppedClock } from "../../../test/support/manual-clock.ts";
 import { temporaryDirectory } from "../../../test/support/temporary-directory.ts";
+import { until } from "../../../test/support/until.ts";
 import { silentLogger } from "../../base/log.ts";
+import { catchError } from "../../server/backup/backup-store.ts";
 import { AuditFile } from "./audit-file.ts";
 
 const root = temporaryDirectory("audit-file");
@@ -41,4 +43,19 @@ test("after a rename the lines go into a new file", async () => {
   file.close();
   assert.equal(readFileSync(`${path}.1`, "utf8"), "one\n");
   assert.equal(readFileSync(path, "utf8"), "two\n");
+});
+
+test("a failed write is reported until a retry succeeds, which records the loss", async () => {
+  const path = join(root, "full.log");
+  symlinkSync("/dev/full", path);
+  const clock = new SteppedClock();
+  const file = new AuditFile(path, clock, silentLogger);
+  file.add("one\n");
+  await until(() => file.dropped.value === 1, { what: "a failed write" });
+  rmSync(path);
+  clock.advance(1000);
+  assert.throws(() => file.checkWritable(), /ENOSPC/);
+  await until(() => catchError(() => file.checkWritable()) === null, { what: "a retry" });
+  assert.match(readFileSync(path, "utf8"), /"dropped":1/);
+  file.close();
 });

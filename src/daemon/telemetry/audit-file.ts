@@ -38,9 +38,11 @@ export class AuditFile implements AuditSink {
   #characters = 0;
   /** Lines dropped since the last count was written to the log. */
   #unreportedDrops = 0;
+  /** The count that the current write reports. */
+  #dropsInFlight = 0;
   #isWriting = false;
   #isScheduled = false;
-  #isFailing = false;
+  #lastError: Error | null = null;
   #isClosed = false;
 
   /** @throws Error when the file cannot be opened */
@@ -70,6 +72,13 @@ export class AuditFile implements AuditSink {
     this.#schedule();
   }
 
+  /** Throws the last write's error, after starting another write to see whether it persists. */
+  checkWritable(): void {
+    if (this.#lastError === null) return;
+    this.#schedule();
+    throw this.#lastError;
+  }
+
   /** Writes the remaining lines. */
   close(): void {
     process.off("exit", this.#flushAtExit);
@@ -88,10 +97,11 @@ export class AuditFile implements AuditSink {
   }
 
   #startWrite(): void {
-    if (this.#lines.length === 0) return;
+    if (this.#isClosed || this.#lines.length + this.#unreportedDrops === 0) return;
     this.#followRotation();
     this.#isWriting = true;
     const lineCount = this.#lines.length;
+    this.#dropsInFlight = this.#unreportedDrops;
     this.#write(this.#takeBatch(), 0, lineCount);
   }
 
@@ -123,11 +133,14 @@ export class AuditFile implements AuditSink {
 
   #finishWrite(error: Error | null, lineCount: number): void {
     if (error === null) this.written.add(lineCount);
-    else this.#drop(lineCount);
-    if (error !== null && !this.#isFailing) {
+    else {
+      this.#drop(lineCount);
+      this.#unreportedDrops += this.#dropsInFlight;
+    }
+    if (error !== null && this.#lastError === null) {
       this.#log.warn("failed to write the audit log", { path: this.#path, error });
     }
-    this.#isFailing = error !== null;
+    this.#lastError = error;
   }
 
   #drop(lineCount: number): void {

@@ -30,6 +30,7 @@ import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter } from "../../base/metrics.ts";
 import type { Disk } from "../../io/io.ts";
+import { supervise } from "../../io/supervise.ts";
 import {
   all,
   attempt,
@@ -259,25 +260,23 @@ export class Archiver {
   /** Deletes, in the background, the segments that precede all of the `retained` full backups. */
   prune(retained: readonly BackupFile[]): void {
     this.#pruning?.cancel();
-    this.#pruning = this.#spawnPruning(pruneSegments(this.#deps.store, this.#directory, retained));
+    this.#pruning = this.#spawnPruning(() =>
+      pruneSegments(this.#deps.store, this.#directory, retained),
+    );
   }
 
   /** Like `prune`, for the segments of removed members. */
   pruneFormerMembers(cleanup: FormerMemberCleanup): void {
     this.#formerPruning?.cancel();
-    this.#formerPruning = this.#spawnPruning(pruneFormerSegments(this.#deps.store, cleanup));
+    this.#formerPruning = this.#spawnPruning(() => pruneFormerSegments(this.#deps.store, cleanup));
   }
 
-  #spawnPruning(pruning: Task): TaskHandle {
-    return this.#deps.tasks.spawn("archive pruning", this.#warnIfPruningFails(pruning));
-  }
-
-  *#warnIfPruningFails(pruning: Task): Task {
-    const { log } = this.#deps;
-    const error = yield* attempt(pruning);
-    if (error instanceof Error) {
-      log.warn("failed to delete old backup segments", { error: error.message });
-    }
+  #spawnPruning(prune: () => Task): TaskHandle {
+    const name = "deletion of old backup segments";
+    return this.#deps.tasks.spawn(
+      name,
+      supervise(this.#deps, { name, periodMs: this.#deps.options.intervalMs }, prune),
+    );
   }
 
   /**

@@ -27,12 +27,15 @@ import { humanSize } from "../../base/human-size.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter, Family } from "../../base/metrics.ts";
 import { type Clock, type Disk, removeQuietly } from "../../io/io.ts";
+import { supervise } from "../../io/supervise.ts";
 import {
   attempt,
   Condition,
+  fromSync,
   race,
   sleep,
   type Task,
+  type TaskHandle,
   type TaskScope,
   waitFor,
 } from "../../io/task.ts";
@@ -174,6 +177,9 @@ export class Backups {
   #attemptFailure: string | null = null;
   /** Why it is unknown whether `latest` still exists. */
   #checkFailure: string | null = null;
+  /** True while `#attemptFailure` is a single error, which the retry may not repeat. */
+  #mayBeTransient = false;
+  readonly #retries: TaskHandle[] = [];
   /** When `latest` was taken. Monotonic, like all times below, because the wall clock may jump. */
   #latestMs = Number.NaN;
   /** When `latest` was last seen at the destination. */
@@ -216,6 +222,10 @@ export class Backups {
   /** What is wrong with backups, or null. */
   get lastFailure(): string | null {
     return this.#attemptFailure ?? this.#checkFailure;
+  }
+
+  get isFailing(): boolean {
+    return this.#checkFailure !== null || (this.#attemptFailure !== null && !this.#mayBeTransient);
   }
 
   /** If the checks are failing, the time since `latest` was last seen. Otherwise 0. */
@@ -267,7 +277,9 @@ export class Backups {
 
   /** Takes a backup, responds to the callers of `takeNow`, and schedules the next attempt. */
   *#runAttempt(): Task {
-    const { clock, log, options } = this.#deps;
+    const { clock, options } = this.#deps;
+    // A deletion would mistake the new upload for an interrupted one.
+    for (const retry of this.#retries.splice(0)) retry.cancel();
     const request = this.#request ?? {};
     this.#request = undefined;
     const result = yield* attempt(this.#takeBackup());
@@ -277,12 +289,19 @@ export class Backups {
     const delayMs = hasFailed ? this.#retryMs : options.intervalMs;
     this.#dueAtMs = clock.monotonicMs() + Math.min(delayMs, options.intervalMs);
     this.#retryMs = hasFailed ? Math.min(2 * delayMs, MAX_RETRY_MS) : MIN_RETRY_MS;
-    if (hasFailed) this.#recordFailure(result.message);
+    if (hasFailed)
+      this.#recordFailure(result.message, /* mayBeTransient */ this.lastFailure === null);
     request.outcome = hasFailed ? result : this.#summarize(result);
     this.#changed.notify();
     if (hasFailed) return;
     const error = yield* attempt(this.#deleteExpired(result));
-    if (error instanceof Error) log.warn("failed to delete old backups", { error: error.message });
+    if (error instanceof Error)
+      this.#retry("deletion of old backups", () => this.#deleteExpired(result));
+  }
+
+  /** Retries a step that follows a backup, until the next attempt begins. */
+  #retry(name: string, step: () => Task): void {
+    this.#retries.push(this.#deps.tasks.spawn(name, supervise(this.#deps, { name }, step)));
   }
 
   #summarize({ file: { name, revision, keyCount }, sizeBytes }: WrittenBackup): SavedBackup {
@@ -439,10 +458,13 @@ export class Backups {
       "compared-peers": peerCount,
       took: `${Math.round(clock.monotonicMs() - takenMs)}ms`,
     });
-    const unsaved = catchError(() =>
-      dataDir.records.write(Records.lastBackup, this.#pathOf(file.name)),
-    );
-    if (unsaved !== null) log.warn("failed to record the backup", { error: unsaved.message });
+    const record = (): void => dataDir.records.write(Records.lastBackup, this.#pathOf(file.name));
+    const retry = (): void => {
+      // The archiver removes the record when it abandons its chain.
+      if (this.latest === file && !this.#deps.archiver?.needsFullBackup) record();
+    };
+    if (catchError(record) !== null)
+      this.#retry("record of the last backup", () => fromSync(retry));
     return written;
   }
 
@@ -619,10 +641,11 @@ export class Backups {
     });
   }
 
-  #recordFailure(failure: string): void {
+  #recordFailure(failure: string, mayBeTransient = false): void {
     const { log, options } = this.#deps;
     this.results.with("failed").add();
     this.#attemptFailure = failure;
+    this.#mayBeTransient = mayBeTransient;
     this.#deps.events?.record("backup", `Backup failed: ${failure}`, { failed: true });
     log.error("backup failed", { directory: options.directory, error: failure });
   }

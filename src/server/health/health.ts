@@ -17,6 +17,7 @@ import type { Logger } from "../../base/log.ts";
 import { printable } from "../../base/printable.ts";
 import type { Clock, Network } from "../../io/io.ts";
 import { PeerError } from "../../io/peer-error.ts";
+import { failingTasks } from "../../io/supervise.ts";
 import { all, race, runJob, sleep, type Task, type TaskScope, waitFor } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { State } from "../../state/state.ts";
@@ -50,6 +51,7 @@ import {
   STATUS_TIMEOUT_MS,
 } from "../cluster/peer-status.ts";
 import { fetchVersions } from "../cluster/version-monitor.ts";
+import type { MemberCore } from "../core.ts";
 import type { DiskHealthSubsystem } from "../disk/subsystem.ts";
 import type { ComparisonResult } from "../integrity/consistency-check.ts";
 import type { IntegritySubsystem } from "../integrity/subsystem.ts";
@@ -93,6 +95,7 @@ const MIN_INODE_RATIO = 0.5;
 interface BackupStatus {
   readonly ageSeconds: number;
   readonly lastFailure: string | null;
+  readonly isFailing: boolean;
   readonly uncheckedMs: number;
   readonly lostAgoMs: number;
   readonly latest: { readonly revision: number; readonly keyCount: number } | undefined;
@@ -103,7 +106,7 @@ export interface HealthSources {
   readonly admission: Pick<AdmissionSubsystem, "report" | "prefixQuotas" | "memory">;
   readonly diskHealth: Pick<DiskHealthSubsystem, "report" | "hang">;
   readonly placement: { report(): Pick<MemberReport, "leaderPriority" | "gaveUpLeadership"> };
-  readonly integrity: Pick<IntegritySubsystem, "report" | "consistency">;
+  readonly integrity: Pick<IntegritySubsystem, "report" | "consistency" | "quarantine">;
   readonly snapshots: Pick<SnapshotSubsystem, "report">;
   readonly maintenance: Pick<MaintenanceSubsystem, "report">;
   readonly usage: Pick<UsageMonitor, "timeSeries" | "currentSizes" | "uptimeMs">;
@@ -117,7 +120,7 @@ export interface HealthSources {
   readonly evictedData: Pick<EvictedData, "list"> | undefined;
 }
 
-interface HealthDeps extends HealthSources {
+interface HealthDeps extends HealthSources, Pick<MemberCore, "disk" | "dataDir" | "wal"> {
   readonly clock: Clock;
   readonly tasks: TaskScope;
   readonly log: Logger;
@@ -308,6 +311,8 @@ export class Health {
       followerLags: this.followerLags(),
       notReplicatingTo: this.#deps.followerLag.notReplicatingTo(),
       exitReason: this.#deps.events.exitReason,
+      failingTasks: failingTasks(this.#deps),
+      filesDeleted: this.#areFilesDeleted(),
       starvedPercent: Math.floor(100 * this.#deps.starvation.starvedRatio),
       backup: this.backup(),
       evictedDataPaths: this.#evictedDataPaths(),
@@ -371,7 +376,7 @@ export class Health {
     return {
       ageMs,
       lastError: lastFailure ?? "",
-      failing: lastFailure !== null || isOverdue,
+      failing: backups.isFailing || isOverdue,
       revision: latest?.revision ?? 0,
       keyCount: latest?.keyCount ?? 0,
       archive: this.#deps.archiver?.health(),
@@ -388,6 +393,16 @@ export class Health {
       repairCount: repairs.length,
       lastRepairAgeMs: Math.max(0, nowMs - (repairs.at(-1) ?? nowMs)),
     };
+  }
+
+  /** Writes to a deleted file keep succeeding, so no error would reveal it. */
+  #areFilesDeleted(): boolean {
+    const { disk, dataDir, wal, tasks, diskHealth, integrity } = this.#deps;
+    // A shutdown closes the files, and a quarantine sets the database aside.
+    if (tasks.isCanceled || integrity.quarantine.phase !== undefined) return false;
+    if (diskHealth.hang.isSuspected) return false;
+    const segmentPath = `${wal.directory}/${wal.segments.at(-1)!.name}`;
+    return !disk.hasOpen(dataDir.databasePath) || !disk.hasOpen(segmentPath);
   }
 
   #evictedDataPaths(): string[] {

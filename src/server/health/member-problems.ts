@@ -54,6 +54,39 @@ export function crashProblems(cluster: Cluster): KnownProblem[] {
   });
 }
 
+export function deletedFileProblems({ reporting }: Cluster): KnownProblem[] {
+  return reporting
+    .filter(({ report }) => report.filesDeleted)
+    .map((member) => {
+      const name = displayName(member);
+      return newProblem("files-deleted", {
+        memberId: member.id,
+        summary: `${name}'s database or WAL has been deleted, moved or replaced`,
+        details: [
+          `${name} is still serving from its open files, but it would not find them after a restart, and may exit at any time.`,
+          'Do not restart it. Run "etcdctl snapshot save" against it now, and then follow the runbook.',
+        ],
+      });
+    });
+}
+
+export function taskProblems(cluster: Cluster): KnownProblem[] {
+  return cluster.reporting.flatMap((member) =>
+    member.report.failingTasks.map(({ name, durationMs, error }) =>
+      newProblem("task-failing", {
+        memberId: member.id,
+        summary: `${displayName(member)}'s ${printable(name)} has been ${error === "" ? "running" : "failing"} for ${shortDurationText(durationMs)}`,
+        details: [
+          error === ""
+            ? "It should have ended long ago. The cause is not known."
+            : `Error: ${printable(error)}.`,
+        ],
+        checks: serviceChecks(cluster, member, "logs"),
+      }),
+    ),
+  );
+}
+
 export function configDriftProblems({ members }: Cluster): KnownProblem[] {
   const differences = settingDifferences(members);
   if (differences.length === 0) return [];

@@ -51,10 +51,12 @@ import { clockProblems, starvationProblems } from "./host-problems.ts";
 import {
   configDriftProblems,
   crashProblems,
+  deletedFileProblems,
   lockoutProblems,
   peerPortProblems,
   repairedProblems,
   restartRiskProblems,
+  taskProblems,
 } from "./member-problems.ts";
 import { blockedLinks, linkProblems } from "./network-problems.ts";
 import {
@@ -89,6 +91,8 @@ const CAUSE_CHECKS: readonly CauseCheck[] = [
   certificateProblems,
   resourceProblems,
   crashProblems,
+  deletedFileProblems,
+  taskProblems,
   restartRiskProblems,
   lockoutProblems,
   repairedProblems,
@@ -161,6 +165,7 @@ function statusOf(member: MemberHealth, { members, leaderId }: ClusterObservatio
     return member.name === "" && member.lastContactMs < 0 ? "not started" : "unreachable";
   }
   if (member.report?.quarantined) return "quarantined";
+  if (member.report?.filesDeleted) return "files deleted";
   if (member.diverged) return "diverged";
   if (member.report?.diskHung || member.report?.sheddingClients) return "hung";
   const reports = members.flatMap(({ reachable, report }) => (reachable && report) || []);

@@ -10,6 +10,7 @@ import type {
   ArchiveHealth,
   BackupHealth,
   Certificate,
+  FailingTask,
   LockedOutClient,
   MemberHealth,
   MemberReport,
@@ -111,6 +112,12 @@ const LOCKOUT: Rules<LockedOutClient> = {
   idleMs: "public",
 };
 
+const FAILING_TASK: Rules<FailingTask> = {
+  name: "public",
+  durationMs: "public",
+  error: ADMIN_ERROR,
+};
+
 const RESTART_RISK: Rules<RestartRisk> = { kind: "public", error: ADMIN_ERROR };
 
 const MEMBER_REPORT: Rules<MemberReport> = {
@@ -151,6 +158,8 @@ const MEMBER_REPORT: Rules<MemberReport> = {
     audience === "user" ? links : links.map((link) => ({ ...link, unregisteredUrls: [] })),
   notReplicatingTo: "public",
   exitReason: ADMIN_ERROR,
+  failingTasks: (list, audience) => list.map((item) => applyRules(FAILING_TASK, item, audience)),
+  filesDeleted: "public",
   followerLags: "public",
   starvedPercent: "public",
   settings: "public",

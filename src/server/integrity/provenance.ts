@@ -30,15 +30,15 @@
 // snapshots too.
 
 import { assert } from "../../base/assert.ts";
-import type { Logger } from "../../base/log.ts";
+import { type SupervisorDeps, supervise } from "../../io/supervise.ts";
+import { fromSync, type Task } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { Members } from "../../state/members.ts";
 import { Records } from "../../storage/local-record-table.ts";
 import type { LocalRecords } from "../../storage/local-records.ts";
 import { type Comparison, majorityDigest, unanimousDigest } from "./divergence.ts";
 
-interface ProvenanceDeps {
-  readonly log: Logger;
+interface ProvenanceDeps extends SupervisorDeps {
   readonly records: LocalRecords;
   readonly raft: Pick<Raft, "lastIndex">;
   readonly members: Pick<Members, "find" | "confState">;
@@ -55,6 +55,7 @@ export class Provenance {
   #isLost: boolean;
   /** Identifies the records as they are on disk. Undefined if the file may be corrupted. */
   #savedState: string | undefined;
+  #isRetrying = false;
 
   constructor(deps: ProvenanceDeps) {
     const { records, raft, memberId } = deps;
@@ -165,14 +166,20 @@ export class Provenance {
     this.#savedState = state;
   }
 
-  /** After an error, the records still apply in memory, and the next update saves them. */
+  /** After an error, the records still apply in memory. */
   #trySave(): void {
     try {
       this.#save();
-    } catch (error) {
-      const { log, records } = this.#deps;
-      const path = records.pathOf(Records.provenance);
-      log.warn("failed to write the provenance file", { path, error });
+    } catch {
+      if (!this.#isRetrying) this.#deps.tasks.spawn("provenance", this.#retrySave());
     }
+  }
+
+  *#retrySave(): Task {
+    this.#isRetrying = true;
+    yield* supervise(this.#deps, { name: "update of the provenance file" }, () =>
+      fromSync(() => this.#save()),
+    );
+    this.#isRetrying = false;
   }
 }

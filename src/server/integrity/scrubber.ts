@@ -17,6 +17,7 @@ import type { Logger } from "../../base/log.ts";
 import { Counter } from "../../base/metrics.ts";
 import type { Clock, Random } from "../../io/io.ts";
 import type { Pacer } from "../../io/pacer.ts";
+import { supervise } from "../../io/supervise.ts";
 import {
   attempt,
   Condition,
@@ -112,18 +113,27 @@ export class Scrubber {
 
   *#run(): Task {
     const { clock, random, intervalMs } = this.#deps;
+    const work = { name: "database scrub", periodMs: intervalMs };
+    for (;;) {
+      const tookMs = yield* supervise(this.#deps, work, () => this.#completePass());
+      const jitter = random.below(MAX_JITTER_PERCENT + 1) / 100;
+      yield* sleep(clock, Math.max((1 - jitter) * intervalMs, IDLE_FACTOR * tookMs));
+    }
+  }
+
+  /** Like `#runPass`, but starts over after each pause. */
+  *#completePass(): Task<number> {
     for (;;) {
       const isPaused = this.#changed.until(() => this.#pauseCount > 0);
-      const tookMs = yield* race<unknown>([isPaused, this.#runPass()]);
-      if (typeof tookMs === "number") {
+      const result = yield* race<unknown>([isPaused, attempt(this.#runPass())]);
+      if (result !== undefined) {
         this.#delayedSinceMs = undefined;
         this.#changed.notify();
-        const jitter = random.below(MAX_JITTER_PERCENT + 1) / 100;
-        yield* sleep(clock, Math.max((1 - jitter) * intervalMs, IDLE_FACTOR * tookMs));
-      } else {
-        this.#delayedSinceMs ??= clock.monotonicMs();
-        yield* this.#changed.until(() => this.#pauseCount === 0);
+        if (result instanceof Error) throw result;
+        return result as number;
       }
+      this.#delayedSinceMs ??= this.#deps.clock.monotonicMs();
+      yield* this.#changed.until(() => this.#pauseCount === 0);
     }
   }
 
@@ -132,12 +142,8 @@ export class Scrubber {
     const { clock, log, mvcc } = this.#deps;
     yield* sleep(clock, 0);
     const beganMs = clock.monotonicMs();
-    const result = yield* attempt(this.#verify());
+    const result = yield* this.#verify();
     const tookMs = clock.monotonicMs() - beganMs;
-    if (result instanceof Error) {
-      log.warn("database scrub failed", { error: result.message });
-      return tookMs;
-    }
     this.lastCompletedMs = clock.wallMs();
     // Every record has now been verified once, so range reads can skip their own costly check.
     mvcc.verifiesRangeReads = false;

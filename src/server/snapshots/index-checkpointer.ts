@@ -19,15 +19,8 @@ import { assert } from "../../base/assert.ts";
 import { GeneratorJob, STEP_US, type Steps } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import { type Clock, type Disk, type Random, removeQuietly } from "../../io/io.ts";
-import {
-  attempt,
-  Condition,
-  runJob,
-  sleep,
-  type Task,
-  type TaskScope,
-  waitFor,
-} from "../../io/task.ts";
+import { repeat } from "../../io/supervise.ts";
+import { attempt, Condition, runJob, type Task, type TaskScope, waitFor } from "../../io/task.ts";
 import type { IndexCheckpointWriter } from "../../state/mvcc/index-checkpoint.ts";
 import type { State, StateLoader } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
@@ -110,7 +103,9 @@ export class IndexCheckpointer {
 
   start(): void {
     this.#buildHashTable();
-    this.#deps.tasks.spawn("index checkpointer", this.#savePeriodically());
+    repeat(this.#deps, { name: "index checkpoint", periodMs: INTERVAL_MS }, () =>
+      this.#saveIfDue(),
+    );
   }
 
   /** Called when the leader's database, possibly with a checkpoint, has replaced this member's. */
@@ -131,16 +126,14 @@ export class IndexCheckpointer {
     tasks.spawn(operation, runJob(clock.jobs.internal, steps, { operation, peer: null }));
   }
 
-  *#savePeriodically(): Task {
-    const { clock } = this.#deps;
-    for (;;) {
-      yield* sleep(clock, INTERVAL_MS);
-      if (this.#deps.diskHang.isSuspected) continue;
-      const hasPaused = clock.monotonicMs() - this.#endedAtMs >= PAUSE_FACTOR * this.#tookMs;
-      const isDue = this.#uncheckpointedBytes >= MAX_STARTUP_READ_BYTES || this.#journalFill > 1;
-      if (isDue && hasPaused && !this.#isSaving) yield* this.#save();
-      yield* this.#trimJournal();
-    }
+  *#saveIfDue(): Task {
+    const { clock, diskHang } = this.#deps;
+    if (diskHang.isSuspected) return;
+    const hasPaused = clock.monotonicMs() - this.#endedAtMs >= PAUSE_FACTOR * this.#tookMs;
+    const isDue = this.#uncheckpointedBytes >= MAX_STARTUP_READ_BYTES || this.#journalFill > 1;
+    const error = isDue && hasPaused && !this.#isSaving ? yield* attempt(this.#save()) : undefined;
+    yield* this.#trimJournal();
+    if (error instanceof Error) throw error;
   }
 
   /** The size of the tombstone journal, as a fraction of its limit. */
@@ -193,7 +186,10 @@ export class IndexCheckpointer {
    */
   *#saveIfAboveThreshold(thresholdBytes: number): Task {
     yield* this.#saved.until(() => !this.#isSaving);
-    if (this.#uncheckpointedBytes > thresholdBytes) yield* this.#save();
+    if (this.#uncheckpointedBytes <= thresholdBytes) return;
+    const error = yield* attempt(this.#save());
+    if (error instanceof Error)
+      this.#deps.log.warn("failed to write the index checkpoint", { error });
   }
 
   /** The size of the records that startup would have to read now. */
@@ -202,9 +198,9 @@ export class IndexCheckpointer {
     return checkpointId === 0 ? sizeInUseBytes : writtenBytes - this.#writtenBytesAtCheckpoint;
   }
 
-  /** Writes and adopts a checkpoint. A failure is only logged. */
+  /** Writes and adopts a checkpoint. */
   *#save(): Task {
-    const { clock, disk, state, backend, dataDir, log } = this.#deps;
+    const { clock, disk, state, backend, dataDir } = this.#deps;
     assert(!this.#isSaving, "two index checkpoints are written concurrently");
     const checkpoint = state.startIndexCheckpoint();
     if (checkpoint === undefined || !hasDiskSpace(disk, dataDir, state)) return;
@@ -213,17 +209,20 @@ export class IndexCheckpointer {
     const id = 1 + this.#random.below(ID_RANGE - 1);
     const path = checkpointPath(dataDir, id);
     this.#isSaving = true;
+    let error: unknown;
     try {
-      const error = yield* attempt(this.#write(checkpoint, path));
-      if (error instanceof Error) log.warn("failed to write the index checkpoint", { error });
-      else if (checkpoint.isValid) this.#adoptCheckpoint(id, writtenBytes, checkpoint.revision);
+      error = yield* attempt(this.#write(checkpoint, path));
+      if (error === undefined && checkpoint.isValid)
+        this.#adoptCheckpoint(id, writtenBytes, checkpoint.revision);
     } finally {
       this.#isSaving = false;
       removeUnusedCheckpoint(this.#deps, id);
     }
     this.#endedAtMs = clock.monotonicMs();
-    this.#tookMs = this.#endedAtMs - beganMs;
+    // A retry that the pause skipped would count as a success.
+    this.#tookMs = error === undefined ? this.#endedAtMs - beganMs : 0;
     this.#saved.notify();
+    if (error instanceof Error) throw error;
   }
 
   /**

@@ -18,15 +18,8 @@ import { assert } from "../../base/assert.ts";
 import type { Steps } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
-import {
-  attempt,
-  finish,
-  runJob,
-  sleep,
-  type Task,
-  type TaskScope,
-  waitFor,
-} from "../../io/task.ts";
+import { repeat } from "../../io/supervise.ts";
+import { attempt, finish, runJob, type Task, type TaskScope, waitFor } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
@@ -106,7 +99,7 @@ export class LogSnapshots {
     // Purge now, so that the WAL learns how many segments to keep before it recycles old ones.
     if (deps.options.maxWals > 0) deps.wal.purge(deps.options.maxWals);
     // This is not a service, because a quarantined member also has a log to purge.
-    deps.tasks.spawn("log purge", this.#purgePeriodically());
+    repeat(deps, { name: "log purge", periodMs: PURGE_INTERVAL_MS }, () => this.#purge());
   }
 
   /** The index of the newest snapshot that is recorded or being recorded. */
@@ -129,7 +122,11 @@ export class LogSnapshots {
    */
   onSnapshotInstalled(index: number): void {
     this.#isInstallingSnapshot = false;
-    this.#deps.dataDir.removeReceivedDbsBefore(index + 1);
+    try {
+      this.#deps.dataDir.removeReceivedDbsBefore(index + 1);
+    } catch {
+      // The next purge tries again, and reports the error.
+    }
   }
 
   /**
@@ -233,21 +230,16 @@ export class LogSnapshots {
     this.#deps.catchUp.onSnapshotRecorded(index);
   }
 
-  *#purgePeriodically(): Task {
+  *#purge(): Task {
     const { clock, wal, backend, dataDir, options } = this.#deps;
-    for (;;) {
-      yield* sleep(clock, PURGE_INTERVAL_MS);
-      if (this.#deps.diskHang.isSuspected) continue;
-      if (options.maxWals > 0) wal.purge(options.maxWals);
-      // Delete databases that were received from the leader but never installed. Raft ignores a
-      // snapshot that arrives too late, which leaves its database file on disk.
-      dataDir.removeReceivedDbsBefore(
-        Math.min(this.#diskSnapshotIndex, backend.durableAppliedIndex),
-      );
-      if (options.maxSnapshots <= 0) continue;
-      const label = { operation: "snapshot purge", peer: null };
-      yield* runJob(clock.jobs.internal, this.#purgeSnapshots(), label);
-    }
+    if (this.#deps.diskHang.isSuspected) return;
+    const walError = options.maxWals > 0 ? wal.purge(options.maxWals) : undefined;
+    // Delete databases that were received from the leader but never installed. Raft ignores a
+    // snapshot that arrives too late, which leaves its database file on disk.
+    dataDir.removeReceivedDbsBefore(Math.min(this.#diskSnapshotIndex, backend.durableAppliedIndex));
+    const label = { operation: "snapshot purge", peer: null };
+    if (options.maxSnapshots > 0) yield* runJob(clock.jobs.internal, this.#purgeSnapshots(), label);
+    if (walError !== undefined) throw walError;
   }
 
   /**

@@ -14,8 +14,9 @@
 import { assert } from "../../base/assert.ts";
 import { crc32c } from "../../base/crc32c.ts";
 import type { Logger } from "../../base/log.ts";
-import type { Disk } from "../../io/io.ts";
-import { attempt, Condition, finish, type Task } from "../../io/task.ts";
+import type { Disk, File } from "../../io/io.ts";
+import { type SupervisorDeps, supervise } from "../../io/supervise.ts";
+import { Condition, finish, fromSync, type Task } from "../../io/task.ts";
 import {
   type ClusterEvent,
   decodeClusterEvent,
@@ -100,24 +101,20 @@ export class EventFile {
   /**
    * Writes the queued events until it is canceled. Spawn it at startup, because it opens the file.
    */
-  *run(): Task {
-    const error = yield* attempt(this.#writeContinuously());
-    this.#log.warn("failed to open the event log; events will not survive a restart", { error });
-  }
-
-  *#writeContinuously(): Task {
-    const mode = this.#disk.exists(this.#path) ? "write" : "create";
-    const file = this.#disk.open(this.#path, { mode });
+  *run(deps: SupervisorDeps): Task {
+    const work = { name: "event log" };
+    const open = (): File =>
+      this.#disk.open(this.#path, { mode: this.#disk.exists(this.#path) ? "write" : "create" });
+    const file = yield* supervise(deps, work, () => fromSync(open));
     try {
       for (;;) {
         yield* this.#queued.until(() => this.#unwritten.size > 0);
         for (const [slot, stored] of this.#unwritten) {
           this.#unwritten.delete(slot);
           const bytes = encodeSlot(stored);
-          const error = yield* attempt(
+          yield* supervise(deps, work, () =>
             finish((done) => file.write(bytes, slot * SLOT_BYTES, done)),
           );
-          if (error !== null) this.#log.warn("failed to save an event", { error });
         }
       }
     } finally {

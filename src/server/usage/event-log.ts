@@ -29,7 +29,7 @@ const EXIT_PREFIX = "Exited on an error: ";
 type EventOptions = Partial<Pick<ClusterEvent, "sequence" | "failed">>;
 
 interface EventLogDeps {
-  readonly clock: Pick<Clock, "wallMs">;
+  readonly clock: Clock;
   readonly tasks: TaskScope;
   readonly disk: Disk;
   readonly log: Logger;
@@ -62,7 +62,7 @@ export class EventLog {
     readonly isQuarantined: boolean;
     readonly repairs?: readonly string[];
   }): void {
-    this.#deps.tasks.spawn("event log", this.#file.run());
+    this.#deps.tasks.spawn("event log", this.#file.run(this.#deps));
     const last = this.list().findLast(({ kind }) => kind === "quarantine" || kind === "repair");
     const wasQuarantined = last?.kind === "quarantine";
     if (isQuarantined === wasQuarantined) this.#recordStartup();

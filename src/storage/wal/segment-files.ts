@@ -186,13 +186,15 @@ export class SegmentFiles {
   /**
    * Deletes the oldest segments that `release` has made obsolete, until `maxSegments` remain. Does
    * nothing if a segment was recycled since the last call, because a busy WAL will recycle the
-   * remaining segments too, unless there are too many of them.
+   * remaining segments too, unless there are too many of them. Returns the error if the oldest
+   * segment cannot be removed.
    */
-  purge(maxSegments: number): void {
+  purge(maxSegments: number): Error | undefined {
     this.#maxSegments = Math.max(1, maxSegments);
     const hasManyExcess = this.#segments.length > this.#maxSegments + MAX_EXCESS_SEGMENTS;
-    if (!this.#hasRecycled || hasManyExcess) this.#purge();
+    const isDue = !this.#hasRecycled || hasManyExcess;
     this.#hasRecycled = false;
+    return isDue ? this.#purge() : undefined;
   }
 
   /** True if the first segment may be removed. */
@@ -202,12 +204,14 @@ export class SegmentFiles {
     return this.#segments[1]!.firstIndex < this.#releasedIndex;
   }
 
-  #purge(): void {
-    if (!this.#canPurgeOldest) return;
-    const path = `${this.#directory}/${this.#segments.shift()!.name}`;
+  #purge(): Error | undefined {
+    if (!this.#canPurgeOldest) return undefined;
+    const path = `${this.#directory}/${this.#segments[0]!.name}`;
     this.#isPurging = true;
     try {
       this.#disk.remove(path);
+      // A segment that could not be removed stays first, because skipping it would leave a gap.
+      this.#segments.shift();
       // Remove one at a time: a crash must not leave a gap in the sequence.
       this.#disk.syncDirectory(this.#directory, (error) => {
         if (error === null) this.#log.info("purged", { path });
@@ -215,9 +219,11 @@ export class SegmentFiles {
         this.#isPurging = false;
         if (error === null) this.#purge();
       });
+      return undefined;
     } catch (error) {
       this.#isPurging = false;
       this.#log.warn("failed to purge", { path, error });
+      return error as Error;
     }
   }
 

@@ -470,6 +470,9 @@ describe("Wal", () => {
     fixture.world.runFor(100);
     assert.deepEqual(listSegments(fixture.disk, "/m/wal"), before.slice(2));
     wal.release(1000);
+    // A segment that cannot be removed is not skipped.
+    fixture.disk.failAt("remove", 1, "EIO");
+    assert.match(String(wal.purge(2)), /EIO/);
     wal.purge(2);
     fixture.world.runFor(100);
     assert.deepEqual(listSegments(fixture.disk, "/m/wal"), before.slice(-2));

@@ -41,6 +41,8 @@ export const CONTINUOUS_BACKUP = {
 export class SimBucket implements ArchiveSource {
   readonly files: Map<string, Uint8Array> = new Map();
   status: "up" | "down" | "lossy" | "hanging" = "up";
+  /** Decides whether a request fails although the bucket is up. */
+  shouldFail: (operation: keyof BackupStore, path: string) => boolean = () => false;
   /** The requests that S3 would bill, if every file fits in one part. */
   requestCounts = { list: 0, put: 0, remove: 0 };
 
@@ -66,9 +68,21 @@ export class SimBucket implements ArchiveSource {
       this.requestCounts.put++;
       request(() => this.files.set(path, Buffer.concat(chunks)), done);
     };
+    const rejects = (
+      operation: keyof BackupStore,
+      path: string,
+      done: (error: Error) => void,
+    ): boolean => {
+      const fails = this.shouldFail(operation, path);
+      if (fails) clock.after(1, () => done(new Error("access denied")));
+      return fails;
+    };
     return {
-      put,
+      put(path, chunks, done) {
+        if (!rejects("put", path, done)) put(path, chunks, done);
+      },
       putFile(path, localPath, done) {
+        if (rejects("putFile", path, done)) return;
         const file = disk.open(localPath, { mode: "read" });
         const bytes = new Uint8Array(file.sizeBytes());
         file.read(bytes, 0);
@@ -76,6 +90,7 @@ export class SimBucket implements ArchiveSource {
         put(path, [bytes], done);
       },
       list: (directory, { after = "", limit }, done) => {
+        if (rejects("list", directory, done)) return;
         let names: string[];
         this.requestCounts.list++;
         request(
@@ -84,6 +99,7 @@ export class SimBucket implements ArchiveSource {
         );
       },
       remove: (paths, done) => {
+        if (rejects("remove", paths[0]!, done)) return;
         this.requestCounts.remove += paths.length;
         request(() => {
           for (const path of paths) this.files.delete(path);

@@ -424,6 +424,22 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
         restartRisks: [{ kind: "force-new-cluster", error: "" }],
       }),
   },
+  "files-deleted": {
+    description: "m2's data directory was deleted a minute ago.",
+    status: "CRITICAL",
+    inject: (cluster) => {
+      cluster.diskOf(2).remove("/data");
+      cluster.world.runFor(65_000);
+    },
+  },
+  "task-failing": {
+    description: "m2 cannot list its snapshot directory.",
+    status: "DEGRADED",
+    inject: (cluster) => {
+      for (const n of [1, 2, 3]) cluster.diskOf(2).failAt("list", n, "EACCES");
+      cluster.world.runFor(65_000);
+    },
+  },
   "client-locked-out": {
     description: "For 20 s, m1 has been rejecting a password.",
     status: "HEALTHY",

@@ -25,6 +25,7 @@ export {
   EventsRequest_DESCRIPTOR,
   EventsResponse_DESCRIPTOR,
   ExpiredLease_DESCRIPTOR,
+  FailingTask_DESCRIPTOR,
   Finding_DESCRIPTOR,
   FollowerLag_DESCRIPTOR,
   ForecastRequest_DESCRIPTOR,

@@ -8,9 +8,11 @@ import { listOf } from "../../../../base/english.ts";
 import { printable } from "../../../../base/printable.ts";
 import type { CommandBody } from "../../../../cli/command.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
+import type { Admin } from "../../../../client/rpc/generated/admin.ts";
 import { Cluster } from "../../../../client/rpc/generated/cluster.ts";
 import { Maintenance } from "../../../../client/rpc/generated/maintenance.ts";
 import { quorumOf } from "../../../../raft/quorum.ts";
+import type { MemberHealth } from "../../../../wire/generated/messages/quorate.ts";
 import { AlarmType } from "../../../../wire/generated/messages/rpc-maintenance.ts";
 import { connectedGroup, displayName, isWorking } from "../../../../wire/health-report.ts";
 import { Code } from "../../../../wire/status.ts";
@@ -79,6 +81,17 @@ async function check(
   if (typeof list === "string") return { verdict: "no", reason: `failed to list members: ${list}` };
   const target = memberNamed(list.members, nameOrId);
   if (allowsSingle && list.members.length === 1) {
+    // Without its files, the only member would come back empty.
+    const reports = endpoints.map((url) =>
+      EndpointClient.once(session, url, (admin) => membersSeenBy(session, admin)),
+    );
+    const members = await Promise.any(reports).catch(({ errors }: AggregateError) =>
+      errorText(errors[0]),
+    );
+    if (typeof members === "string")
+      return { verdict: "no", reason: `failed to get its status: ${members}` };
+    if (members[0]?.report?.filesDeleted)
+      return { verdict: "never", reason: 'its files have been deleted; run "etcdctl status"' };
     return { verdict: "yes", reason: "it is the only member, so clients will see an outage" };
   }
   if (target.isLearner) return { verdict: "yes", reason: "it is a learner" };
@@ -120,10 +133,7 @@ function probe(session: CtlSession, url: string, clusterId: bigint): Promise<Wit
     if (header?.clusterId !== clusterId) return "another cluster is at its client URL";
     if (alarms.some(({ alarm }) => alarm === AlarmType.CORRUPT)) return "CORRUPT alarm";
     await session.deps.sleep(RECHECK_AFTER_MS);
-    const { members } = await admin.status(session.callOptions).catch((error: unknown) => {
-      if (codeOf(error) !== Code.Unimplemented) throw error;
-      return { members: [] };
-    });
+    const members = await membersSeenBy(session, admin);
     const self = members.find(({ id }) => id === header.memberId);
     if (self !== undefined && !isWorking(self)) return self.status;
     const elapsedMs = session.deps.nowMs() - startMs;
@@ -134,4 +144,14 @@ function probe(session: CtlSession, url: string, clusterId: bigint): Promise<Wit
     );
     return { id: header.memberId, unreachedIds: unreached.map(({ id }) => id) };
   });
+}
+
+/** Returns no members if the server runs etcd. */
+async function membersSeenBy(session: CtlSession, admin: Admin): Promise<MemberHealth[]> {
+  try {
+    return (await admin.status(session.callOptions)).members;
+  } catch (error) {
+    if (codeOf(error) !== Code.Unimplemented) throw error;
+    return [];
+  }
 }

@@ -1,0 +1,79 @@
+// Background work that may fail without stopping the process.
+//
+// An error that is only logged reaches nobody on an unattended cluster. Work that tolerates errors
+// therefore runs under `supervise`, which retries it with exponential backoff. While it keeps
+// failing, or takes much longer than its period, the health report has the problem `task-failing`.
+// Because of the retries, a transient error is never reported, and the problem clears by itself.
+
+import type { Logger } from "../base/log.ts";
+import type { FailingTask } from "../wire/generated/messages/quorate.ts";
+import type { Clock } from "./io.ts";
+import { attempt, type SupervisedRun, sleep, type Task, type TaskScope } from "./task.ts";
+
+const MIN_RETRY_MS = 10_000;
+const MAX_RETRY_MS: number = 5 * 60_000;
+/** @fixed With the backoff, an error is reported once it has lasted for 30 s. */
+const MAX_TOLERATED_FAILURES = 2;
+/** Work is overdue after this many periods, and after the time that a large database may need. */
+const OVERDUE_FACTOR = 10;
+const MIN_OVERDUE_MS: number = 30 * 60_000;
+
+export interface SupervisorDeps {
+  readonly clock: Pick<Clock, "after" | "monotonicMs">;
+  readonly tasks: TaskScope;
+  readonly log: Logger;
+}
+
+interface Work {
+  /** A noun, such as "database scrub". Any client may see it. */
+  readonly name: string;
+  readonly periodMs?: number;
+}
+
+/** Runs `run` until it succeeds. It should succeed if its work is no longer needed. */
+export function* supervise<T>(
+  { clock, tasks, log }: SupervisorDeps,
+  { name, periodMs = 0 }: Work,
+  run: () => Task<T>,
+): Task<T> {
+  const state: SupervisedRun = {
+    name,
+    periodMs,
+    startedMs: clock.monotonicMs(),
+    failures: 0,
+    error: "",
+  };
+  tasks.supervised.add(state);
+  try {
+    for (let delayMs = MIN_RETRY_MS; ; delayMs = Math.min(2 * delayMs, MAX_RETRY_MS)) {
+      const result = yield* attempt(run());
+      if (!(result instanceof Error)) return result;
+      state.failures++;
+      state.error = result.message;
+      log.warn(`${name} failed`, { error: result.message });
+      yield* sleep(clock, delayMs);
+    }
+  } finally {
+    tasks.supervised.delete(state);
+  }
+}
+
+/** Spawns a task that sleeps for the period and then supervises `run`, forever. */
+export function repeat(deps: SupervisorDeps, work: Required<Work>, run: () => Task<unknown>): void {
+  function* loop(): Task {
+    for (;;) {
+      yield* sleep(deps.clock, work.periodMs);
+      yield* supervise(deps, work, run);
+    }
+  }
+  deps.tasks.spawn(work.name, loop());
+}
+
+/** Returns the work that keeps failing or is overdue; see `FailingTask` in proto/quorate.proto. */
+export function failingTasks({ clock, tasks }: SupervisorDeps): FailingTask[] {
+  return [...tasks.supervised].flatMap(({ name, periodMs, startedMs, failures, error }) => {
+    const durationMs = Math.round(clock.monotonicMs() - startedMs);
+    const isOverdue = durationMs > Math.max(MIN_OVERDUE_MS, OVERDUE_FACTOR * periodMs);
+    return isOverdue || failures > MAX_TOLERATED_FAILURES ? { name, durationMs, error } : [];
+  });
+}
