@@ -145,10 +145,12 @@ const FAULTS = {
   },
 
   smallPackets(scene: Scene): Fault {
-    return impairLinks(scene, "", "link-mtu", (self, peer) => {
+    const fault = impairLinks(scene, "", "link-mtu", (self, peer) => {
       scene.cluster.world.network.degrade(self, peer, { maxBytes: 1400 });
       scene.cluster.world.network.degrade(peer, self, { maxBytes: 1400 });
     });
+    // Every snapshot fails, and the member still needs one when the link has recovered.
+    return { ...fault, earlyCodes: [...NETWORK, "repeated-snapshots"] };
   },
 
   /** The member's packets arrive, but none reach it. */

@@ -18,6 +18,7 @@ import {
 } from "../../../src/cmd/etcdctl/commands/admin/status-diagnosis.ts";
 import { quorumOf } from "../../../src/raft/quorum.ts";
 import { DISRUPTION_WINDOW_MS } from "../../../src/server/health/link-history.ts";
+import { isLongWait } from "../../../src/server/health/wait-monitor.ts";
 import type { Member } from "../../../src/server/member/member.ts";
 import type { HealthReport, Problem } from "../../../src/wire/generated/messages/quorate.ts";
 import type { ProblemCode } from "../../../src/wire/problem-table.ts";
@@ -27,6 +28,8 @@ import type { SimNode } from "./sim-node.ts";
 import { Violation } from "./violation.ts";
 
 const DIAGNOSED_WITHIN_MS = 30_000;
+/** Counted from the first write that is blocked. */
+const REPLACED_WITHIN_MS = 30_000;
 const CLEARED_WITHIN_MS = 90_000;
 /** How long a fault continues after its deadline, to show that the diagnosis is stable. */
 const HELD_MS = 6000;
@@ -89,6 +92,10 @@ export class StatusOracle {
   #failuresBeforeFault = 0;
   readonly #crashedIds = new Set<bigint | undefined>();
   #hasHitLeader = false;
+  /** The latest period without a commit. `blockedMs` is when an entry was first seen waiting. */
+  #stall: { index: number; sinceMs: number; blockedMs?: number } = { index: 0, sinceMs: 0 };
+  /** When such a period was last found to be long enough to be a symptom. */
+  #stalledAtMs = Number.NEGATIVE_INFINITY;
   #faultEndedAtMs = Number.NEGATIVE_INFINITY;
   /** When the latest query was sent. */
   #queriedAtMs = 0;
@@ -131,8 +138,12 @@ export class StatusOracle {
     this.#termBeforeFault = this.#term;
     this.#failuresBeforeFault = this.#failureCount;
     const deadlineMs = world.nowMs + DIAGNOSED_WITHIN_MS;
-    while (world.nowMs < deadlineMs + HELD_MS) {
+    while (world.nowMs < deadlineMs + HELD_MS || this.#blockedMs > QUERY_INTERVAL_MS) {
       const problems = await this.#nextProblems();
+      // Every fault leaves a majority that could commit under another leader.
+      if (this.#blockedMs > REPLACED_WITHIN_MS) {
+        throw new Violation("a leader that cannot commit is replaced", fault.description);
+      }
       const isDue = this.#queriedAtMs >= deadlineMs;
       this.#checkAttribution(fault, problems, isDue);
       if (isDue && !problems.some((problem) => isCause(fault, problem))) {
@@ -174,11 +185,13 @@ export class StatusOracle {
       if (this.#isTrueSymptom(fault, problem)) continue;
       if (!isDue && isEarlySign(fault, problem)) continue;
       // Replacing a leader can take four election timeouts, during which no member commits.
-      const isWaiting = problem.code === "member-not-serving" && problem.severity !== "CRITICAL";
+      const hasStalled = this.#stalledAtMs >= this.#queriedAtMs - QUERY_INTERVAL_MS;
+      const isWaiting =
+        problem.code === "member-not-serving" && (problem.severity !== "CRITICAL" || hasStalled);
       if (!isDue && isWaiting && this.#hasHitLeader) continue;
       // From the first large write, however late, such a leader commits nothing until it resigns.
       const blocksCommits = this.#hasHitLeader && fault.codes.includes("link-mtu");
-      if (blocksCommits && hasCode(problem, "writes-not-committing")) continue;
+      if (blocksCommits && hasStalled && hasCode(problem, "writes-not-committing")) continue;
       this.#reject("misattributed", fault.description, problem);
     }
   }
@@ -239,6 +252,9 @@ export class StatusOracle {
     const query = queryStatus(cluster);
     this.#observeUntil(query.isDone, QUERY_TIMEOUT_MS);
     this.#failureCounts.push({ atMs: cluster.world.nowMs, count: this.#failureCount });
+    const leader = cluster.leader?.member;
+    const storedIndex = leader?.status.raftStatus().progress.get(leader.id)?.match ?? 0;
+    if (storedIndex > cluster.oracle.index) this.#stall.blockedMs ??= cluster.world.nowMs;
     this.#report = diagnose(query.results());
     const { status, problems } = this.#report;
     cluster.trace.add(`status ${status} ${problems.map(({ summary }) => summary).join("; ")}`);
@@ -262,8 +278,23 @@ export class StatusOracle {
       for (const node of this.#cluster.nodes) {
         if (node.member?.status.hasLeader !== true) this.#leaderless.add(node);
       }
+      this.#observeCommits();
       return isDone();
     }, limitMs);
+  }
+
+  #observeCommits(): void {
+    const { oracle, world } = this.#cluster;
+    if (oracle.index > this.#stall.index)
+      this.#stall = { index: oracle.index, sinceMs: world.nowMs };
+    // The last commit may have happened between two observations.
+    if (isLongWait(world.nowMs - this.#stall.sinceMs + REPORT_AGE_MS))
+      this.#stalledAtMs = world.nowMs;
+  }
+
+  get #blockedMs(): number {
+    const { nowMs } = this.#cluster.world;
+    return nowMs - (this.#stall.blockedMs ?? nowMs);
   }
 }
 

@@ -79,6 +79,12 @@ export const statusMutants: readonly Mutant[] = [
       }),
   },
   {
+    name: "a leader behind a wrong MTU never steps down",
+    overrides: during("smallPackets"),
+    violates: /^a leader that cannot commit is replaced/,
+    inject: () => replace(Raft.prototype, "stepDown", () => () => {}),
+  },
+  {
     name: "status relies on its cause checks to notice failing clients",
     overrides: { outages: true, members: 1, faults: ["hungDisk"] },
     violates: /^status is not HEALTHY while clients are failing/,
