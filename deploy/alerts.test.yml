@@ -121,14 +121,14 @@ tests:
   - name: a problem without a rule
     interval: 1m
     input_series:
-      - { series: 'up{job="etcd", instance="n1"}', values: 1x20 }
-      - { series: 'quorate_caught_up{job="etcd", instance="n1"}', values: 1x20 }
-      - { series: 'quorate_fault_tolerance{job="etcd", instance="n1"}', values: 1x20 }
-      - { series: 'quorate_problems{job="etcd", instance="n1", code="newer", severity="critical"}', values: 1x20 }
+      - { series: 'up{job="etcd", instance="n1"}', values: 1x40 }
+      - { series: 'quorate_caught_up{job="etcd", instance="n1"}', values: 1x40 }
+      - { series: 'quorate_fault_tolerance{job="etcd", instance="n1"}', values: 1x40 }
+      - { series: 'quorate_problems{job="etcd", instance="n1", code="newer", severity="critical"}', values: 1x40 }
     promql_expr_test:
       - expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
-        eval_time: 10m
+        eval_time: 30m
         exp_samples:
           - { labels: '{alertname="EtcdCritical", severity="critical"}', value: 1 }
           - { labels: '{alertname="EtcdDegraded", severity="warning"}', value: 1 }
-      - { expr: "max(job:quorate_health_status:max)", eval_time: 10m, exp_samples: [{ labels: "{}", value: 2 }] }
+      - { expr: "max(job:quorate_health_status:max)", eval_time: 30m, exp_samples: [{ labels: "{}", value: 2 }] }

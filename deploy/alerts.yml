@@ -491,7 +491,7 @@ groups:
           runbook_url: docs/runbooks/{{ $labels.runbook }}.md
       - alert: EtcdDegraded
         expr: group by (job) (job:quorate_problems:max{severity=~"warning|critical"}) unless on (job) ALERTS{alertstate="firing", code!="", severity=~"warning|critical"}
-        for: 10m
+        for: 30m
         labels: { severity: warning }
         annotations:
           summary: "The cluster has problems that no other alert covers. Run `etcdctl status`."

@@ -25,7 +25,7 @@ import { freePort, freePorts } from "../support/ports.ts";
 import { programPath } from "../support/programs.ts";
 import { healthOf, Prometheus } from "../support/prometheus.ts";
 
-/** The week is compressed, so an alert fires after this time instead of minutes or hours. */
+/** The week is compressed, so an alert fires after this time instead of minutes. */
 const ALERT_SECONDS = 20;
 /** How long the alerts and the dashboard may differ from `etcdctl status`. */
 const MAX_LAG_MS = 15_000;
@@ -246,7 +246,12 @@ try {
   await prometheus.start({
     folder,
     targets: hosts.map(({ metrics }) => metrics),
-    editRules: (rules) => rules.replace(/ for: .*/g, ` for: ${ALERT_SECONDS}s`),
+    // EtcdDegraded keeps waiting ten times as long as the alert for a single restart.
+    editRules: (rules) =>
+      rules.replace(
+        / for: (.*)/g,
+        (_, was) => ` for: ${(was === "30m" ? 10 : 1) * ALERT_SECONDS}s`,
+      ),
   });
 
   const end = new AbortController();
@@ -259,7 +264,8 @@ try {
   end.abort();
   const samples = await sampling;
   const wrong = samples.filter(({ output }) => JSON.parse(output).status !== "HEALTHY");
-  for (const { event, output } of wrong) console.log(`During "${event}":\n${output}`);
+  for (const { event, output } of wrong)
+    console.log(`During "${event}": ${JSON.parse(output).summary}`);
   const fired = (severity: string) =>
     prometheus.firing(`last_over_time(ALERTS{alertstate="firing", severity${severity}}[1h])`);
   const [notices, alerts] = [await fired('="info"'), await fired('!="info"')];

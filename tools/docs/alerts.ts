@@ -50,19 +50,20 @@ export function alertRules(): string {
   return [
     upTo(current, END_OF_HANDWRITTEN_RULES),
     ...rules,
-    fallbackRule("EtcdDegraded", "warning|critical"),
-    fallbackRule("EtcdCritical", "critical"),
+    // This outlasts a rolling reboot, in which one member after the other is unreachable.
+    fallbackRule("EtcdDegraded", "warning|critical", /* minutes */ 30),
+    fallbackRule("EtcdCritical", "critical", /* minutes */ 5),
   ].join("");
 }
 
 /** Covers problems that keep replacing each other, and codes that are newer than the rules. */
-function fallbackRule(alert: string, severities: string): string {
+function fallbackRule(alert: string, severities: string, minutes: number): string {
   const severity = severities.split("|")[0]!;
   const firing = `ALERTS{alertstate="firing", code!="", severity=~"${severities}"}`;
   return ruleText({
     alert,
     expr: `group by (job) (job:quorate_problems:max{severity=~"${severities}"}) unless on (job) ${firing}`,
-    minutes: MINUTES[severity]!["risk"]!,
+    minutes,
     severity,
     summary: "The cluster has problems that no other alert covers. Run `etcdctl status`.",
     runbook: "README",

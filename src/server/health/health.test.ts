@@ -303,6 +303,8 @@ test("the status recovers when a failed backup is retried successfully", () => {
   cluster.start(1, { backup: { directory: "/backups", intervalMs: DAY_MS, keepCount: 7 } });
   assert.ok(cluster.awaitReady());
   cluster.world.runFor(5000);
+  assert.equal(cluster.report(1).status, "HEALTHY", "the first failure may be transient");
+  cluster.world.runFor(30_000);
   assert.equal(cluster.report(1).problems[0]?.code, "backup-failed");
   assert.doesNotMatch(cluster.report(1, "user").problems[0]!.details.join(), /permission denied/);
   disk.makeDirectory = makeDirectory;

@@ -54,7 +54,7 @@ test("an event that is observed again after a restart is listed once", () => {
   assert.deepEqual(textsOf(events, "compaction"), ["Compacted to revision 5"]);
 });
 
-test("a corrupted slot or a failed write loses only one event", () => {
+test("a corrupted slot loses only one event, and a failed write is retried", () => {
   const { world, disk, restart } = setUp();
   const events = restart();
   events.record("backup", "corrupted");
@@ -63,9 +63,9 @@ test("a corrupted slot or a failed write loses only one event", () => {
   disk.failAt("write", 1, "ENOSPC");
   events.record("backup", "failed");
   events.record("backup", "kept");
+  world.runFor(10_000);
   restart().record("backup", "new");
-  // The part of a failed write that reaches the file may contain the whole event.
-  assert.match(textsOf(restart(), "backup").join(), /^(failed,)?kept,new$/);
+  assert.match(textsOf(restart(), "backup").join(), /^failed,kept,new$/);
 });
 
 test("recording an event does not wait for a hung disk", () => {

@@ -149,6 +149,11 @@ const FAULTS = {
       scene.cluster.world.network.degrade(self, peer, { maxBytes: 1400 });
       scene.cluster.world.network.degrade(peer, self, { maxBytes: 1400 });
     });
+    // Only a large entry blocks the log, and it may come late or after the fault.
+    const request = encodePutRequest({ key: Buffer.from("import/0"), value: new Uint8Array(2000) });
+    scene.cluster.world.schedule.after(scene.random.between(0, 45_000), () =>
+      clientOf(scene, scene.node).send("large put", Paths.KV.Put, request, () => {}),
+    );
     // Every snapshot fails, and the member still needs one when the link has recovered.
     return { ...fault, earlyCodes: [...NETWORK, "repeated-snapshots"] };
   },

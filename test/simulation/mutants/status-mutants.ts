@@ -99,6 +99,6 @@ export const statusMutants: readonly Mutant[] = [
     name: "no metric shows that commits have stopped",
     overrides: { outages: true, members: 1, faults: ["hungDisk"] },
     violates: /^a critical alert's condition is met while no write commits/,
-    inject: hideWaits,
+    inject: () => replace(Health.prototype, "scrapedReport", () => () => undefined),
   },
 ];

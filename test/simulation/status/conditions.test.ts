@@ -668,7 +668,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     options: { backup: BACKUP },
     inject: (cluster) => cluster.world.runFor(2.5 * MINUTE_MS),
   },
-  "backup-first-failure": {
+  "backup-fails-twice": {
     description: "After a good backup, the disk of m2 has no space for the next one.",
     status: "DEGRADED",
     options: { backup: { ...BACKUP, intervalMs: 2 * MINUTE_MS } },
