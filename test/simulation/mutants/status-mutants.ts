@@ -80,7 +80,7 @@ export const statusMutants: readonly Mutant[] = [
   },
   {
     name: "a leader behind a wrong MTU never steps down",
-    overrides: during("smallPackets"),
+    overrides: { ...during("smallPackets"), members: 3 },
     violates: /^a leader that cannot commit is replaced/,
     inject: () => replace(Raft.prototype, "stepDown", () => () => {}),
   },
