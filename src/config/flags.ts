@@ -442,7 +442,7 @@ class UnsafeSection {
 class DeprecatedSection {
   readonly discardsV2Data: MemberFlag<boolean> = flag(
     "v2-deprecation",
-    choices("write-only", "write-only-skip-check", "write-only-drop-data", "gone"),
+    choices("not-yet", "write-only", "write-only-skip-check", "write-only-drop-data", "gone"),
     [] as readonly string[],
     "With 'write-only-skip-check', start even if the data contains v2 keys, and discard them.",
     (stages) => stages.includes("write-only-skip-check"),
@@ -634,7 +634,7 @@ class DiscoverySection {
     "discovery-fallback",
     choice("exit", "proxy"),
     "exit",
-    "Behavior when discovery fails. Only 'exit' is supported.",
+    "Behavior when discovery fails. The member exits with either value.",
   );
 }
 
@@ -1082,6 +1082,8 @@ type Options<Rows> = {
 
 /** The value of each option, and which options were set explicitly. */
 export class FlagValues {
+  /** The text of the flags that only older releases of etcd have, by name. */
+  readonly removed: Map<string, string> = new Map();
   readonly #values = new Map<string, unknown>();
 
   /** @throws ParseError */
@@ -1096,6 +1098,7 @@ export class FlagValues {
 
   clear(): void {
     this.#values.clear();
+    this.removed.clear();
   }
 
   isSet(name: string): boolean {

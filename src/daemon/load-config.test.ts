@@ -283,10 +283,6 @@ const invalid: readonly (readonly [readonly string[], string])[] = [
     ["--initial-advertise-peer-urls", "http://:1"],
     '--initial-advertise-peer-urls "http://:1" must be "host:port" (unexpected empty host (http://:1))',
   ],
-  [
-    ["--discovery-fallback", "proxy"],
-    `v2 proxy is deprecated, and --discovery-fallback can't be configured as "proxy"`,
-  ],
   [["--heartbeat-interval", "0"], "--heartbeat-interval must be >0 (set to 0ms)"],
   [["--election-timeout", "0"], "--election-timeout must be >0 (set to 0ms)"],
   [
@@ -709,14 +705,14 @@ test("misindented TLS options are never silently ignored", async () => {
 });
 
 test("ignored flags and options are logged", async () => {
-  const unknown = ["proxy: on", "enable-v2: false", "discovery-proxy: ''", "max-walls: 3"];
+  const unknown = ["enable-v2: false", "discovery-proxy: ''", "max-walls: 3"];
   const { lines } = await loadFile(...unknown, "peer-transport-security: { peer-cert-auth: true }");
   const found = lines.filter(({ message }) => message.startsWith("ignoring"));
   assert.deepEqual(
     found.map(({ fields }) => fields),
     [
       { flags: ["--name", "ETCD_NAME"] },
-      { options: ["max-walls", "peer-transport-security.peer-cert-auth", "proxy"] },
+      { options: ["max-walls", "peer-transport-security.peer-cert-auth"] },
     ],
   );
 });
@@ -899,19 +895,55 @@ test("a member without a peer certificate verifies https peers with the peer fla
   assert.match(await dialWith("--peer-cert-allowed-cn=other"), /authentication failed/);
 });
 
-test("a removed flag or variable names its replacement", async () => {
-  for (const [flag, advice] of [
-    ["experimental-initial-corrupt-check", "--feature-gates=InitialCorruptCheck="],
-    ["experimental-watch-progress-notify-interval", "to --watch-progress-notify-interval"],
-    ["enable-v2", "removed together with the v2 API"],
-  ] as const) {
-    const { code, stderr } = await load(validArgs(`--${flag}=1`));
-    const [first, second] = stderr.split("\n");
-    assert.deepEqual([code, first], [2, `flag provided but not defined: -${flag}`]);
-    assert.ok(second?.includes(advice), second);
+test("the flags of etcd 3.4 and 3.5 work on the command line, in the environment and in a file", async () => {
+  const settings = Object.entries({
+    "experimental-initial-corrupt-check": "true",
+    "experimental-watch-progress-notify-interval": "5s",
+    "enable-v2": "true",
+    proxy: "off",
+    "proxy-failure-wait": "5000",
+    "discovery-fallback": "proxy",
+    "v2-deprecation": "not-yet",
+    logger: "capnslog",
+  });
+  const file = settings.map((pair) => pair.join(": ").replace("5s", "5000000000")).join("\n");
+  const variables = settings.map(([name, value]) => [environmentName(name), value]);
+  for (const { loaded, lines } of [
+    await load(validArgs(...settings.map(([name, value]) => `--${name}=${value}`))),
+    await load(validArgs(), Object.fromEntries(variables)),
+    await loadFile(file),
+  ]) {
+    assert.equal(loaded?.config.watchProgressNotifyMs, 5000);
+    assert.equal(loaded.config.featureGates.get("InitialCorruptCheck"), true);
+    assert.match(JSON.stringify(lines), /deprecated name for --watch-progress-notify-interval/);
+    assert.doesNotMatch(JSON.stringify(lines), /unrecognized|unknown options/);
   }
-  const { lines } = await load(validArgs(), { ETCD_EXPERIMENTAL_CORRUPT_CHECK_TIME: "1m" });
-  assert.ok(JSON.stringify(lines).includes("was renamed to --corrupt-check-time"));
+});
+
+test("a flag takes precedence over its old name", async () => {
+  const { loaded } = await load(validArgs("--max-learners=2", "--experimental-max-learners", "3"));
+  assert.equal(loaded?.config.maxLearners, 2);
+});
+
+test("a v2 proxy or v2 discovery does not become a cluster of its own", async () => {
+  for (const variables of [{ ETCD_PROXY: "on" }, { ETCD_DISCOVERY: "https://example.com/1" }]) {
+    assert.match(String(reason(await load(validArgs(), variables))), /removed together with/);
+  }
+});
+
+test("YAML that only Go's parser accepts has the same meaning", async () => {
+  for (const [text, token = text] of [
+    ["e1"],
+    ["."],
+    ["2024-05-01"],
+    ["1:30"],
+    ["'a'# note", "a"],
+    ['"first\nsecond"', "first second"],
+    ["a\nlog-outputs: [\nstderr\n]", "a"],
+  ]) {
+    const { loaded } = await loadFile(`initial-cluster-token: ${text}\nmax-wals: 7`);
+    assert.deepEqual([loaded?.config.initialClusterToken, loaded?.config.maxWals], [token, 7]);
+  }
 });
 
 test("--root-password-file must hold a password that bcrypt can hash", async () => {

@@ -47,7 +47,11 @@ import {
   withRetries,
 } from "./config/initial-cluster.ts";
 import { verifiesPeers } from "./config/port-tls.ts";
-import { removedFlagAdvice } from "./config/removed-flags.ts";
+import {
+  applyRemovedFlags,
+  findRemovedFlag,
+  removedBootstrapProblem,
+} from "./config/removed-flags.ts";
 import { inspectDataDirectory, isMemberInitialized } from "./data-directory.ts";
 import { createLogger, type LoggerOptions, type ProcessLogger } from "./telemetry/logger.ts";
 import { parseRotation } from "./telemetry/rotating-file.ts";
@@ -119,8 +123,9 @@ export async function loadConfig(deps: ConfigDeps): Promise<LoadedConfig> {
   try {
     if (positional !== undefined) throw new ParseError(`"${positional}" is not a valid flag`);
     const source = await applyFileOrEnvironment(deps.environment, values, defaultLog);
+    applyRemovedFlags(values, defaultLog);
     config = buildConfig(values, source);
-    log = openLog(config, values, deps);
+    log = openLog(config, deps);
     problem = checkConfig(config, values, log);
     if (problem === undefined) logSources(values, source, log);
   } catch (error) {
@@ -130,6 +135,8 @@ export async function loadConfig(deps: ConfigDeps): Promise<LoadedConfig> {
   if (problem !== undefined || config === undefined) return abortStartup(problem ?? "", log);
   config = withDerivedDefaults(config, log);
   const memberInitialized = isMemberInitialized(config, deps.disk);
+  problem = memberInitialized ? undefined : removedBootstrapProblem(values);
+  if (problem !== undefined) return abortStartup(problem, log);
   const { tokens, rootPassword, autoJoin } = checkStartupOptions(config, log);
   inspectDataDirectory(config, deps.disk, log);
   const initialCluster = memberInitialized
@@ -211,21 +218,16 @@ async function applyFileOrEnvironment(
       options: unknownOptions,
     });
   }
-  for (const advice of unknownOptions.map(removedFlagAdvice))
-    if (advice !== undefined) log.warn(advice);
   values.set("config-file", path);
   return "file";
 }
 
 /** @throws ParseError */
-function openLog(config: EtcdConfig, values: FlagValues, deps: ConfigDeps): ProcessLogger {
-  if (values.get("discovery-fallback") === "proxy") {
-    throw new ParseError(
-      `v2 proxy is deprecated, and --discovery-fallback can't be configured as "proxy"`,
-    );
+function openLog(config: EtcdConfig, deps: ConfigDeps): ProcessLogger {
+  // capnslog was the default of etcd 3.4.
+  if (config.logger !== "zap" && config.logger !== "capnslog") {
+    throw new ParseError(`unknown logger option "${config.logger}"`);
   }
-  if (config.logger === "capnslog") throw new ParseError("--logger=capnslog is removed in v3.5");
-  if (config.logger !== "zap") throw new ParseError(`unknown logger option "${config.logger}"`);
   const outputs = config.logOutputs.length === 0 ? ["default"] : config.logOutputs;
   return deps.makeLogger({
     level: config.logLevel,
@@ -442,20 +444,20 @@ function parseCommandLine(words: readonly string[], values: FlagValues): ParsedL
     if (argument === undefined) return { kind: "error", message: `bad flag syntax: ${raw}` };
     if (IGNORED_FLAGS.includes(argument.name)) continue;
     const flag = findFlag(argument.name);
-    if (flag === undefined) {
+    const kind = flag?.kind ?? findRemovedFlag(argument.name);
+    if (kind === undefined) {
       if (argument.name === "help" || argument.name === "h") return { kind: "help" };
-      const message = `flag provided but not defined: -${argument.name}`;
-      const advice = removedFlagAdvice(argument.name);
-      return { kind: "error", message: advice === undefined ? message : `${message}\n${advice}` };
+      return { kind: "error", message: `flag provided but not defined: -${argument.name}` };
     }
     let value = argument.value;
     if (value === undefined) {
-      value = flag.kind.isBoolean ? "true" : words[index++];
+      value = kind.isBoolean ? "true" : words[index++];
       if (value === undefined) {
-        return { kind: "error", message: `flag needs an argument: -${flag.name}` };
+        return { kind: "error", message: `flag needs an argument: -${argument.name}` };
       }
     }
-    const message = trySetFlag(flag, value, values);
+    if (flag === undefined) values.removed.set(argument.name, value);
+    const message = flag && trySetFlag(flag, value, values);
     if (message !== undefined) return { kind: "error", message };
   }
   return { kind: "parsed", rest: words.slice(index) };

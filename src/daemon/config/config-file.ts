@@ -11,6 +11,7 @@ import { pushAll } from "../../base/lists.ts";
 import { ParseError } from "../../cli/go-text.ts";
 import type { ServerFlag } from "../../config/flag.ts";
 import { type FlagValues, findSetting } from "../../config/flags.ts";
+import { findRemovedFlag, removedFlagText } from "./removed-flags.ts";
 
 /** A malformed list of URLs. etcd prints this error directly, not through its log. */
 export class FileUrlError extends Error {
@@ -83,7 +84,6 @@ const GROUP_TYPES: Readonly<Record<string, string>> = {
 const INVALID_TOP_LEVEL_KEYS = new Set([
   "config-file",
   "version",
-  "discovery-fallback",
   "raft-read-timeout",
   "raft-write-timeout",
   ...Object.values(GROUPS).flatMap((group) => Object.values(group)),
@@ -166,18 +166,45 @@ function read(path: string): string {
 
 async function parseDocument(source: string): Promise<unknown> {
   // Loaded on demand to keep startup fast, since most members have no configuration file.
-  const { parseAllDocuments } = await import("yaml");
+  const { parseAllDocuments, visit } = await import("yaml");
   const options = { version: "1.1", merge: true, uniqueKeys: false, logLevel: "error" } as const;
   try {
     // As in Go, only the first document counts.
-    const [document] = parseAllDocuments(source, options);
+    let [document] = parseAllDocuments(source, options);
+    if (document?.errors.length) [document] = parseAllDocuments(withStrictLayout(source), options);
     const [firstError] = document?.errors ?? [];
     if (firstError !== undefined) throw firstError;
+    visit(document ?? null, {
+      Scalar(_, node) {
+        // Go reads dates, "1:30", "." and "e1" as strings.
+        const isText =
+          node.value instanceof Date || node.format === "TIME" || Number.isNaN(node.value);
+        if (isText) node.value = node.source;
+      },
+    });
     return document?.toJS();
   } catch (error) {
     const [firstLine] = (error as Error).message.split("\n");
     throw new ParseError(`error converting YAML to JSON: yaml: ${firstLine}`);
   }
+}
+
+const QUOTED = String.raw`"(?:[^"\\]|\\[^])*"|'(?:[^']|'')*'`;
+/** A key with its indentation, and a value in quotes, brackets or braces. */
+const DELIMITED_VALUE = new RegExp(
+  String.raw`^( *)[\w-]+: +(?:${QUOTED}|\[(?:${QUOTED}|[^\]"'])*\]|\{(?:${QUOTED}|[^}"'])*\})`,
+  "gm",
+);
+
+/**
+ * Adds the whitespace that the YAML specification requires but Go's parser does not: indentation
+ * for the further lines of a delimited value, and a space before a comment that follows it.
+ */
+function withStrictLayout(source: string): string {
+  return source.replace(
+    DELIMITED_VALUE,
+    (text, indent) => `${text.replaceAll("\n", `\n ${indent}`)} `,
+  );
 }
 
 function applyGroup(group: string, settings: Json, values: FlagValues): string[] {
@@ -199,6 +226,8 @@ function applyGroup(group: string, settings: Json, values: FlagValues): string[]
     const isKnown = name !== undefined && (group !== "" || !INVALID_TOP_LEVEL_KEYS.has(name));
     const flag = isKnown ? findSetting(name) : undefined;
     if (flag !== undefined) applyOption(flag, path, value, values);
+    else if (value !== "" && findRemovedFlag(path))
+      values.removed.set(path, removedFlagText(path, value));
     else if (value !== "" && value !== false) ignored.push(path);
   }
   return ignored;
@@ -220,7 +249,7 @@ function applyOption(flag: ServerFlag, path: string, value: unknown, values: Fla
 }
 
 function applyText(flag: ServerFlag, value: string, values: FlagValues): void {
-  if (flag.name === "v2-deprecation") {
+  if (flag.name === "v2-deprecation" || flag.name === "discovery-fallback") {
     // Any value is accepted, as in etcd.
     values.set(flag.name, value.split(","));
   } else if (flag.name === "initial-cluster-state") {

@@ -6,7 +6,7 @@ import { ParseError, quote } from "../../cli/go-text.ts";
 import { redactSecrets, redactVariable } from "../../cli/redact.ts";
 import { environmentName } from "../../config/flag.ts";
 import { FLAGS, type FlagValues } from "../../config/flags.ts";
-import { removedFlagAdvice } from "./removed-flags.ts";
+import { findRemovedFlag } from "./removed-flags.ts";
 
 export type Environment = Readonly<Record<string, string | undefined>>;
 
@@ -57,6 +57,12 @@ export function applyEnvironment(environment: Environment, values: FlagValues, l
       );
     }
   }
+  for (const [variable, value = ""] of Object.entries(environment)) {
+    const name = /^ETCD_(.+)/.exec(variable)?.[1]?.toLowerCase().replaceAll("_", "-");
+    if (name === undefined || findRemovedFlag(name) === undefined) continue;
+    used.add(variable);
+    if (value !== "" && !values.removed.has(name)) values.removed.set(name, value);
+  }
   checkUnusedVariables(environment, used, shadowedByFlag, log);
   if (parseError !== undefined) throw parseError;
 }
@@ -81,9 +87,6 @@ function checkUnusedVariables(
       log.warn("unrecognized environment variable", {
         "environment-variable": redactVariable(variable, value),
       });
-      const name = variable.slice("ETCD_".length).toLowerCase().replaceAll("_", "-");
-      const advice = removedFlagAdvice(name);
-      if (advice !== undefined) log.warn(advice, { "environment-variable": variable });
     }
   }
 }

@@ -92,7 +92,7 @@ export const FLAG_CASES: readonly FlagCase[] = [
   flagWith("log-level", "debug", "loud"),
   flagWith("log-outputs", "stdout"),
   flagWith("log-rotation-config-json", "{}"),
-  flagWith("logger", "zap", "capnslog"),
+  flagWith("logger", "zap", "other"),
   flagWith("max-concurrent-streams", "10", "-1"),
   flagWith("max-learners", "2", NOT_A_NUMBER),
   flagWith("max-request-bytes", "1000", "-1"),
