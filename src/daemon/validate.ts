@@ -23,7 +23,7 @@ import {
   RevocationList,
   revocationError,
 } from "../net/tls/certificate-checks.ts";
-import { leadsTo, readCertificates, subjectText } from "../net/tls/chains.ts";
+import { leadsTo, readCertificates, renewedCaError, subjectText } from "../net/tls/chains.ts";
 import { contextOptions } from "../net/tls/context.ts";
 import type { TlsOptions } from "../net/tls/options.ts";
 import { readTlsFile } from "../net/tls/read-tls-file.ts";
@@ -242,6 +242,8 @@ async function checkClientCertificate(config: EtcdConfig, findings: Findings): P
     findings.warnings.add(reason);
   if (trustedCaFile === "") return;
   checkCaSubjects(trustedCaFile, findings);
+  const renewal = renewedCaError(certFile, trustedCaFile);
+  if (renewal !== undefined) findings.errors.add(renewal);
   // The clients' certificates are not available here. If the CA that is trusted for clients has
   // also signed the server's certificate, test a handshake with that certificate instead.
   const chain = readCertificates(certFile);
@@ -271,7 +273,10 @@ async function checkPeerCertificates(config: EtcdConfig, findings: Findings): Pr
     const reject = (reason: string) =>
       errors.add(`the other members would reject ${file}: ${reason}`);
     const cas = readCertificates(trustedCaFile);
-    if (!cas.some((ca) => leadsTo(chain, ca))) reject(`no CA in ${trustedCaFile} has signed it`);
+    const renewal = renewedCaError(file, trustedCaFile);
+    if (renewal !== undefined) errors.add(renewal);
+    else if (!cas.some((ca) => leadsTo(chain, ca)))
+      reject(`no CA in ${trustedCaFile} has signed it`);
     // If two CAs have the same subject and no key ID tells them apart, OpenSSL tries only the
     // first. A member that has not switched to the new CA yet puts the old one first, so it would
     // reject a certificate from the new one.

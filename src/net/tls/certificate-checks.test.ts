@@ -87,3 +87,10 @@ test("a serial number is looked up without its leading zeros", () => {
   const certificate = { serialNumber: "0ABC" } as X509Certificate;
   assert.equal(revocationError(certificate, list), "transport: certificate serial abc revoked");
 });
+
+test("a wildcard stands for exactly one label, even in a short name", () => {
+  const { cert } = generateCert({ hosts: ["*.etcd", "n*.db"], notBeforeMs: 0, notAfterMs: 1e12 });
+  const hosts = ["etcd-0.etcd", "A.ETCD.", "etcd", ".etcd", "a.b.etcd", "aetcd", "n1.db"];
+  const matching = hosts.filter((host) => hostnameError(new X509Certificate(cert), host) === null);
+  assert.deepEqual(matching, ["etcd-0.etcd", "A.ETCD."]);
+});

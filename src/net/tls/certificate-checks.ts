@@ -94,14 +94,15 @@ export function expiryError(notAfter: string, nowMs: number): string | null {
 }
 
 /**
- * Returns the name that matches `host`, or undefined. OpenSSL's nonstandard matching is disabled.
+ * Returns the name that matches `host`, by the rule of Go's `VerifyHostname`: a leading "*" stands
+ * for exactly one label. OpenSSL would also require two labels after it.
  */
 function checkName(certificate: X509Certificate, host: string): string | undefined {
-  if (host.startsWith(".")) return undefined;
-  return certificate.checkHost(host.replace(/\.$/, ""), {
-    subject: "never",
-    partialWildcards: false,
-  });
+  const lowercase = (text: string) => text.replace(/[A-Z]+/g, (upper) => upper.toLowerCase());
+  const name = lowercase(host).replace(/\.$/, "");
+  const isValid = name.split(".").every((label) => /^\w[\w-]*$/.test(label));
+  const patterns = isValid ? [name, name.replace(/^[^.]+\./, "*.")] : [lowercase(host)];
+  return subjectAltNames(certificate).dnsNames.find((dns) => patterns.includes(lowercase(dns)));
 }
 
 function goTime(wallMs: number): string {

@@ -25,3 +25,19 @@ export function isSignedBy(certificate: X509Certificate, ca: X509Certificate): b
 export function leadsTo(chain: readonly X509Certificate[], ca: X509Certificate): boolean {
   return chain.some((link) => link.fingerprint256 === ca.fingerprint256 || isSignedBy(link, ca));
 }
+
+/**
+ * Returns why OpenSSL rejects a chain that Go accepts, if its CA was renewed with the same key but
+ * the chain's authority key ID still names the old CA certificate.
+ */
+export function renewedCaError(certFile: string, caFile: string): string | undefined {
+  const chain = readCertificates(certFile);
+  const cas = readCertificates(caFile);
+  const hasSigned = (ca: X509Certificate): boolean =>
+    chain.some((link) => link.issuer === ca.subject && link.verify(ca.publicKey));
+  if (cas.some((ca) => leadsTo(chain, ca)) || !cas.some(hasSigned)) return undefined;
+  return (
+    `OpenSSL rejects ${certFile}, because it names another serial number or key ID than its CA ` +
+    `has in ${caFile}; add the previous CA certificate to that file, or reissue the certificates`
+  );
+}

@@ -16,7 +16,7 @@ import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Timer } from "../../io/io.ts";
 import { type CaClients, CaUsers, signersOf } from "./ca-users.ts";
-import { isSignedBy, leadsTo, readCertificates, subjectText } from "./chains.ts";
+import { isSignedBy, leadsTo, readCertificates, renewedCaError, subjectText } from "./chains.ts";
 import { checkTlsFiles } from "./context.ts";
 import type { TlsOptions } from "./options.ts";
 import { WatchedFiles } from "./watched-files.ts";
@@ -61,6 +61,7 @@ interface PortFiles {
   readonly memberFiles: readonly PemFile[];
   readonly caFile: PemFile | undefined;
   readonly hasAllowedNames: boolean;
+  readonly renewalError: string | undefined;
 }
 
 interface ConnectedClient {
@@ -161,11 +162,11 @@ export class ExpiryMonitor {
     });
   }
 
-  /** Returns the errors with which a startup would reject the files as they are now. */
+  /** Returns the errors that the files, as they are now, would cause after a restart. */
   errors(): string[] {
     const messages = [...this.#ports.values()].flatMap((files) => {
-      files.current();
-      return files.error?.message ?? [];
+      const { renewalError } = files.current();
+      return files.error?.message ?? renewalError ?? [];
     });
     return [...new Set(messages)];
   }
@@ -279,6 +280,7 @@ function readPortFiles(tls: TlsOptions & { readonly isSelfSigned?: boolean }): P
     kind: tls.isSelfSigned ? "self-signed" : "member",
     memberFiles: [certFile, clientCertFile].filter((path) => path !== "").map(readPemFile),
     caFile: trustedCaFile === "" ? undefined : readPemFile(trustedCaFile),
+    renewalError: trustedCaFile === "" ? undefined : renewedCaError(certFile, trustedCaFile),
     hasAllowedNames: allowedCns.length + allowedHostnames.length > 0,
   };
 }

@@ -1,13 +1,15 @@
 // Arranges a CA bundle so that OpenSSL accepts as much as possible of what Go accepts.
 //
 // Go tries every path from a certificate to a CA. OpenSSL picks one issuer at each step, before it
-// checks any signature, and fails if that was the wrong one. This affects two kinds of bundles:
+// checks any signature, and fails if that was the wrong one. This affects three kinds of bundles:
 //
 // - An expired intermediate CA hides the renewed copy that the other side presents. It is left out.
 // - If CAs share a subject, a certificate without an authority key ID is checked only against the
 //   first of them. The CA on which such certificates most likely depend is therefore put first.
+// - A CA that was renewed with the same key may have a new serial number or key ID, while its
+//   certificates name the old one. A reload therefore keeps the old CA certificate until it expires.
 //
-// Certificates are only removed and reordered, so nothing is trusted that the bundle does not list.
+// No key is trusted that the bundle does not list.
 
 import { X509Certificate } from "node:crypto";
 import { minOf } from "../../base/lists.ts";
@@ -44,18 +46,27 @@ interface TrustHints {
  * 3. All other CAs, oldest first.
  */
 export function arrangeCas(bundle: Buffer, { nowMs, ownPem, previous }: TrustHints): TrustStore {
+  const listed = parse(bundle);
+  const earlier = previous?.cas ?? [];
+  const renewed = earlier
+    .filter((old) => !listed.some((ca) => ca.raw.equals(old.raw)))
+    .filter((old) => listed.some((ca) => isSameCa(ca, old)))
+    .slice(0, MAX_ARRANGED_CAS);
   const expiryMs = (ca: X509Certificate): number =>
-    ca.subject === ca.issuer ? Number.POSITIVE_INFINITY : Date.parse(ca.validTo);
-  const usable = parse(bundle).filter((ca) => nowMs <= expiryMs(ca));
+    ca.subject === ca.issuer && listed.includes(ca)
+      ? Number.POSITIVE_INFINITY
+      : Date.parse(ca.validTo);
+  const usable = [...listed, ...renewed].filter((ca) => nowMs <= expiryMs(ca));
   // Node would replace an empty bundle with its own public CAs.
   if (usable.length === 0) return { pem: bundle, cas: [], staleAfterMs: Number.POSITIVE_INFINITY };
 
   const ownChain = ownPem !== undefined && usable.length > 1 ? parse(ownPem) : [];
-  const earlier = previous?.cas ?? [];
   const ranked = usable.map((ca) => {
-    const at = earlier.findIndex((old) => old.subject === ca.subject && hasSameKey(old, ca));
+    const at = earlier.findIndex((old) => isSameCa(old, ca));
     const ownRank = rivalsOf(ca, usable, ownChain).length > 0 ? 0 : 1;
-    return { ca, rank: at >= 0 ? at : earlier.length + ownRank, fromMs: Date.parse(ca.validFrom) };
+    // A renewal precedes the certificate that it replaced, so that new constraints take effect.
+    const fromMs = renewed.includes(ca) ? Number.MAX_SAFE_INTEGER : Date.parse(ca.validFrom);
+    return { ca, rank: at >= 0 ? at : earlier.length + ownRank, fromMs };
   });
   const cas = ranked.sort((a, b) => a.rank - b.rank || a.fromMs - b.fromMs).map(({ ca }) => ca);
   // Replacing the blocks in place keeps other kinds, such as "TRUSTED CERTIFICATE".
@@ -64,7 +75,7 @@ export function arrangeCas(bundle: Buffer, { nowMs, ownPem, previous }: TrustHin
     .toString("latin1")
     .replace(PEM_CERTIFICATE_PATTERN, () => blocks.shift() ?? "");
   return {
-    pem: Buffer.from(text, "latin1"),
+    pem: Buffer.from([text, ...blocks].join("\n"), "latin1"),
     cas,
     staleAfterMs: minOf(cas.map(expiryMs), Number.POSITIVE_INFINITY),
   };
@@ -88,6 +99,10 @@ export function rivalsOf(
   return namesakesOf(ca, cas).filter((other) =>
     chain.some((link) => link.checkIssued(other) && isSignedBy(link, ca)),
   );
+}
+
+function isSameCa(a: X509Certificate, b: X509Certificate): boolean {
+  return a.subject === b.subject && hasSameKey(a, b);
 }
 
 function hasSameKey(a: X509Certificate, b: X509Certificate): boolean {

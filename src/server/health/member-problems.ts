@@ -158,7 +158,7 @@ export function restartRiskProblems({ reporting }: Cluster): KnownProblem[] {
           })
         : newProblem("tls-files-unusable", {
             memberId: member.id,
-            summary: `${name} would fail to start, because a certificate or key file is unusable`,
+            summary: `${name} would fail after a restart, because a certificate or key file is unusable`,
             details: [
               `Error: ${printable(error)}.`,
               `${name} is still using its previous certificates. Fix the files before you restart it.`,
