@@ -12,11 +12,13 @@
 
 import { assert } from "../base/assert.ts";
 import type { CorruptionError } from "../base/corruption-error.ts";
+import { crc32c } from "../base/crc32c.ts";
 import { Job, type Steps } from "../base/job.ts";
 import type { HashKey } from "../base/keyed-hash.ts";
 import type { Logger } from "../base/log.ts";
 import { Bucket, MetaKey } from "../storage/schema.ts";
 import type { ConfChange } from "../wire/generated/messages/raft.ts";
+import { AlarmType } from "../wire/generated/messages/rpc-maintenance.ts";
 import type { RpcError } from "../wire/status.ts";
 import { Quota } from "./accounting/quota.ts";
 import { Alarms } from "./alarms.ts";
@@ -213,6 +215,24 @@ export class State {
   /** The index of the last fully applied entry. */
   get appliedIndex(): number {
     return this.records.appliedIndex;
+  }
+
+  /**
+   * A checksum of everything besides the revision that decides the effect of a client's request.
+   * It takes constant time, and is valid only between entries.
+   */
+  get checksum(): number {
+    const { mvcc, leases, authStore, alarms } = this;
+    const parts = [
+      mvcc.checksums.sum,
+      // A restart turns a compact revision of 0 into -1.
+      Math.max(0, mvcc.compactRevision),
+      leases.checksum,
+      authStore.checksum,
+      alarms.isActive(AlarmType.NOSPACE),
+      alarms.isActive(AlarmType.CORRUPT),
+    ];
+    return crc32c(Buffer.from(parts.join()));
   }
 
   /**

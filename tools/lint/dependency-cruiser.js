@@ -44,7 +44,7 @@ const PACKAGES = {
   "@smithy": "daemon/backup/s3-client.ts",
   "age-encryption": "daemon/backup/destination.ts",
   "agent-base": "daemon/backup/s3-agent.ts",
-  bcryptjs: "daemon/passwords/",
+  bcryptjs: "(daemon/passwords|state/auth)/",
   diff: "console/",
   "http-proxy-agent": "daemon/backup/s3-agent.ts",
   "https-proxy-agent": "daemon/backup/s3-agent.ts",

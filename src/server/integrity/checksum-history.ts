@@ -1,20 +1,20 @@
-// A ring buffer of a member's revision and the checksum of its key-value data, sampled at every
+// A ring buffer of a member's revision and the checksum of its state, sampled at every
 // 64th log index. All members must have the same values at the same index, so the history lets
 // members be compared even if one is a few seconds ahead or behind.
 
 import { assert } from "../../base/assert.ts";
-import type { Mvcc } from "../../state/mvcc/mvcc.ts";
+import type { State } from "../../state/state.ts";
 
 /** The state after applying the entry at `index`. */
 export interface ChecksumSample {
   readonly index: number;
   readonly revision: number;
-  /** The checksum of the key-value data. */
+  /** See `State.checksum`. */
   readonly fingerprint: number;
 }
 
 /** The version of the checksum algorithm. Checksums of different versions are not comparable. */
-export const CHECKSUM_FORMAT = 2;
+export const CHECKSUM_FORMAT = 3;
 const SAMPLE_INTERVAL = 64;
 /**
  * The number of entries by which `laggingSample` trails the newest sample. That is tens of
@@ -37,15 +37,16 @@ export class ChecksumHistory {
   #lastIndex = 0;
 
   /** Called after each applied entry. */
-  record(index: number, { currentRevision, checksums }: Mvcc): void {
+  record(state: State): void {
+    const index = state.appliedIndex;
     if (index % SAMPLE_INTERVAL !== 0 || index <= this.#lastIndex) return;
     // The history must be contiguous, so it starts over after a gap.
     if (this.#firstIndex === 0 || index !== this.#lastIndex + SAMPLE_INTERVAL)
       this.#firstIndex = index;
     this.#lastIndex = index;
     const at = (index / SAMPLE_INTERVAL) % CAPACITY;
-    this.#revisions[at] = currentRevision;
-    this.#checksums[at] = checksums.sum;
+    this.#revisions[at] = state.mvcc.currentRevision;
+    this.#checksums[at] = state.checksum;
   }
 
   at(index: number): ChecksumSample | undefined {

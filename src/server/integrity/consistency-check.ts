@@ -8,7 +8,10 @@
 // Almost always, one of the returned log indexes is common to all members, and divergence.ts
 // evaluates the checksums at that index. Members that are slow or down are compared later. A peer
 // that runs etcd has no checksums, so a mixed cluster also compares HashKV, at a low rate to bound
-// its cost.
+// its cost. HashKV covers only the keys, so it can show a divergence, but not an agreement.
+//
+// An old etcd cluster may have diverged long ago, and a migration must not turn that into an
+// outage. So while a member runs etcd, a divergence is only reported.
 //
 // Checksums are also compared on demand: for the health report, and before this member's data
 // leaves it as a snapshot or a backup. Every comparison updates provenance.ts, but only the
@@ -25,7 +28,7 @@ import type { Clock, Network } from "../../io/io.ts";
 import { PeerError } from "../../io/peer-error.ts";
 import { all, attempt, sleep, type Task, type TaskScope } from "../../io/task.ts";
 import { quorumOf } from "../../raft/quorum.ts";
-import { compareMajorMinor, idText, type MemberRecord } from "../../state/members.ts";
+import { idText, type MemberRecord } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
 import { checksumText } from "../../storage/checksum.ts";
 import type { ChecksumsResponse } from "../../wire/generated/messages/peer.ts";
@@ -125,12 +128,12 @@ export class ConsistencyCheck {
   readonly #deps: ConsistencyCheckDeps;
   /** The earliest time for the next HashKV comparison with etcd members. */
   #hashesDueAtMs = 0;
-  /** Identifies the peers that responded before the last HashKV comparison. */
-  #hashedPeers = "";
   /** Addresses at which a member of another cluster has responded. */
   readonly #foreignUrls = new Set<string>();
   /** The members that have needed a snapshot during the current dispute. */
   readonly #withheldFrom = new Set<bigint>();
+  /** Whether each peer's latest response had checksums. */
+  readonly #hasChecksums = new Map<bigint, boolean>();
   readonly #checksumDetector: DivergenceDetector;
   readonly #hashKvDetector: DivergenceDetector;
 
@@ -142,13 +145,14 @@ export class ConsistencyCheck {
       memberId,
       members: state.members,
       onOutvoted: (error: CorruptionError) => {
-        if (!quarantine.isEnabled) return;
+        if (!quarantine.isEnabled || !this.#isAllQuorate) return;
         // Enter quarantine before dropping the disputes. In the opposite order, a crash in between
         // would leave the diverged data in service, with no record that it is disputed.
         quarantine.enter(error);
         provenance.concede();
       },
       raiseAlarm: () => {
+        if (!this.#isAllQuorate) return;
         // Member ID 0 means that the corrupted member is unknown.
         if (!state.alarms.isActive(AlarmType.CORRUPT)) corruption.raiseAlarm(0n);
       },
@@ -159,12 +163,21 @@ export class ConsistencyCheck {
 
   /** The members that dispute this member's data (provenance.ts). */
   get disputedBy(): bigint[] {
-    return this.#deps.intervalMs === 0 ? [] : this.#deps.provenance.disputedBy;
+    return this.#heedsDisputes ? this.#deps.provenance.disputedBy : [];
   }
 
   get mayHaveDiverged(): boolean {
-    const { intervalMs, provenance } = this.#deps;
-    return this.disputedBy.length > 0 || (intervalMs > 0 && provenance.isLost);
+    return this.disputedBy.length > 0 || (this.#deps.provenance.isLost && this.#heedsDisputes);
+  }
+
+  get #heedsDisputes(): boolean {
+    const isMixed = this.#peers().some(({ id }) => this.#hasChecksums.get(id) === false);
+    return this.#deps.intervalMs > 0 && !isMixed;
+  }
+
+  /** False if a peer has not responded since startup, because it may run etcd. */
+  get #isAllQuorate(): boolean {
+    return this.#peers().every(({ id }) => this.#hasChecksums.get(id));
   }
 
   /** The members to which this member sends no snapshot because it may have diverged. */
@@ -186,8 +199,7 @@ export class ConsistencyCheck {
 
   /** Called after each applied entry. */
   onApplied(): void {
-    const { appliedIndex, mvcc } = this.#deps.state;
-    this.history.record(appliedIndex, mvcc);
+    this.history.record(this.#deps.state);
   }
 
   handleChecksums({ request, respond }: IncomingCall<"Checksums">): void {
@@ -347,8 +359,12 @@ export class ConsistencyCheck {
     const { clock, network, state, intervalMs } = this.#deps;
     const inputs = (): string => {
       const connections = this.#peers().map(({ id }) => network.activeSinceMs(id));
-      const { currentRevision, checksums } = state.mvcc;
-      return [state.appliedIndex, currentRevision, checksums.sum, ...connections].join();
+      return [
+        state.appliedIndex,
+        state.mvcc.currentRevision,
+        state.checksum,
+        ...connections,
+      ].join();
     };
     const compared = inputs();
     for (let count = 1; ; count++) {
@@ -385,22 +401,12 @@ export class ConsistencyCheck {
 
   *#compareHashesIfDue(round: Round): Task {
     const { clock, corruption, state } = this.#deps;
-    // etcd before 3.6 can compute different hashes after a compaction.
-    if (compareMajorMinor(state.members.clusterVersion ?? "3.0.0", "3.6") < 0) return;
-    // A peer that has returned may settle a dispute, which should not wait for the pause to end.
-    const peers = round.peers.map(({ member, isQuarantined }) => [member.id, isQuarantined]).join();
-    const hasNewEvidence = this.mayHaveDiverged && peers !== this.#hashedPeers;
-    const isDue = clock.monotonicMs() >= this.#hashesDueAtMs || this.#needsConfirmation;
-    if (!isDue && !hasNewEvidence) return;
+    if (clock.monotonicMs() < this.#hashesDueAtMs && !this.#needsConfirmation) return;
     const hashes = yield* corruption.collectHashes();
     if (hashes === undefined) return;
     const pauseMs = HASH_PAUSE_MS + state.mvcc.spaceUsage.recordBytes * HASH_PAUSE_PER_BYTE_MS;
     this.#hashesDueAtMs = clock.monotonicMs() + pauseMs;
-    this.#hashedPeers = peers;
-    // Probe again, because a peer may have installed a snapshot before it computed its hash.
-    const comparison = { ...hashes, ...this.#standingOf(yield* this.#probe(ON_DEMAND)) };
-    this.#updateProvenance(comparison);
-    this.#hashKvDetector.observe(comparison);
+    this.#hashKvDetector.observe({ ...round, ...hashes });
   }
 
   #standingOf(peers: readonly PeerChecksums[]): Standing {
@@ -434,7 +440,7 @@ export class ConsistencyCheck {
     const current =
       index < 0
         ? undefined
-        : { index, revision: mvcc.currentRevision, fingerprint: mvcc.checksums.sum };
+        : { index, revision: mvcc.currentRevision, fingerprint: state.checksum };
     const samples = [current, this.history.newest, ...indexes.map((at) => this.history.at(at))];
     return samples.filter((sample) => sample !== undefined);
   }
@@ -451,7 +457,12 @@ export class ConsistencyCheck {
       ({ id, isLearner }) => !isLearner || this.#deps.network.activeSinceMs(id) !== undefined,
     );
     const results = yield* all(peers.map((peer) => this.#probePeer(peer, options)));
-    return results.filter((result) => result !== undefined);
+    const responses = results.filter((result) => result !== undefined);
+    for (const peer of responses) this.#hasChecksums.set(peer.member.id, !lacksChecksums(peer));
+    for (const id of this.#hasChecksums.keys()) {
+      if (this.#deps.state.members.find(id) === undefined) this.#hasChecksums.delete(id);
+    }
+    return responses;
   }
 
   *#probePeer(peer: MemberRecord, options: PeerCallOptions): Task<PeerChecksums | undefined> {

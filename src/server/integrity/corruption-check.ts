@@ -161,10 +161,12 @@ export class CorruptionCheck {
     for (const { id, response } of peers) {
       // At this point, replication lag cannot explain a peer that is behind or ahead, so either
       // counts as a mismatch. Before it responded, the peer had applied every entry that this
-      // member hashed. This member has since caught up with the peer.
-      if (response === Errors.FutureRev) digests.set(id, "behind");
+      // member hashed. This member has since caught up with the peer. Two such peers need not
+      // agree, so each gets its own digest.
+      if (response === Errors.FutureRev) digests.set(id, `behind (${idText(id)})`);
       else if (response instanceof RpcError || response instanceof Error) continue;
-      else if (response.currentRevision > state.mvcc.currentRevision) digests.set(id, "ahead");
+      else if (response.currentRevision > state.mvcc.currentRevision)
+        digests.set(id, `ahead (${idText(id)})`);
       // After a compaction to revision 0, a member that has restarted reports -1 as its compact
       // revision, so treat -1 as 0.
       else if (Math.max(0, response.compactRevision) === Math.max(0, local.compactRevision)) {

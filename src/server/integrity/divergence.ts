@@ -15,7 +15,7 @@
 //   or unverified copies                       or for an operator
 //   no majority is possible                    raise the cluster-wide CORRUPT alarm
 //
-// A member that runs etcd cannot quarantine itself. It is reported, and an operator replaces it.
+// While a member may run etcd, every finding is only logged and reported.
 
 import { CorruptionError } from "../../base/corruption-error.ts";
 import type { Logger } from "../../base/log.ts";

@@ -11,6 +11,9 @@
 // Encodings, ordering and errors match etcd's server/auth/store.go, because Quorate and etcd
 // members must write identical buckets.
 
+import { createHash } from "node:crypto";
+import { encodeBase64, hashSync } from "bcryptjs";
+import { crc32c } from "../../base/crc32c.ts";
 import { GeneratorJob, type Job, type Steps } from "../../base/job.ts";
 import { type Logger, silentLogger } from "../../base/log.ts";
 import { compareUtf8 } from "../../base/utf8-order.ts";
@@ -93,6 +96,8 @@ export class AuthStore {
   readonly #log: Logger;
   #users = new Map<string, User>();
   #roles = new Map<string, Role>();
+  /** The sum of `userChecksum` and `roleChecksum` over all users and roles, modulo 2^32. */
+  #grantsChecksum = 0;
 
   /** Changes are logged with etcd's exact messages, because security monitoring matches on them. */
   constructor(records: AuthRecords, log: Logger = silentLogger) {
@@ -103,10 +108,10 @@ export class AuthStore {
   /** Loads all users and roles from `records`. Call `finishRestore` afterward. */
   *restore(records: Pick<AuthRecords, "get" | "forEach"> = this.#records): Steps {
     yield* visitEntries(records, Bucket.authUsers, (key, value) => {
-      this.#users.set(decoder.decode(key), decodeUser(value));
+      this.#setUser(decoder.decode(key), decodeUser(value));
     });
     yield* visitEntries(records, Bucket.authRoles, (key, value) => {
-      this.#roles.set(decoder.decode(key), decodeRole(value));
+      this.#setRole(decoder.decode(key), decodeRole(value));
     });
     this.isEnabled = records.get(Bucket.auth, AuthKey.enabled)?.[0] === 1;
     const revision = records.get(Bucket.auth, AuthKey.revision);
@@ -127,9 +132,15 @@ export class AuthStore {
   adopt(other: AuthStore): void {
     this.#users = other.#users;
     this.#roles = other.#roles;
+    this.#grantsChecksum = other.#grantsChecksum;
     this.isEnabled = other.isEnabled;
     this.revision = other.revision;
     this.listener?.allUsersChanged();
+  }
+
+  /** Covers what decides whether a request is authorized. It is 0 without authentication. */
+  get checksum(): number {
+    return this.isEnabled ? crc32c(uint64Bytes(this.revision), 0, 8, this.#grantsChecksum) : 0;
   }
 
   user(name: string): User | undefined {
@@ -205,7 +216,7 @@ export class AuthStore {
     if (this.isEnabled && name === ROOT) return Errors.InvalidAuthMgmt;
     const user = this.#users.get(name);
     if (user === undefined) return Errors.UserNotFound;
-    this.#users.delete(name);
+    this.#setUser(name, undefined);
     this.#records.delete(Bucket.authUsers, encoder.encode(name));
     this.#incrementRevision();
     this.listener?.permissionsReduced();
@@ -283,7 +294,7 @@ export class AuthStore {
       if (user.roles.includes(name)) this.#saveUser(userName, withoutRole(user, name));
       yield (1 + user.roles.length) * ROLE_COST_US;
     }
-    this.#roles.delete(name);
+    this.#setRole(name, undefined);
     this.#records.delete(Bucket.authRoles, encoder.encode(name));
     this.#incrementRevision();
     this.listener?.permissionsReduced();
@@ -329,13 +340,27 @@ export class AuthStore {
   /** Persists the user and caches a copy, because `user` may contain views into the log entry. */
   #saveUser(name: string, user: User): void {
     const bytes = encodeUser(user);
-    this.#users.set(name, decodeUser(bytes));
+    this.#setUser(name, decodeUser(bytes));
     this.#records.put(Bucket.authUsers, user.name, bytes);
   }
 
   #saveRole(name: string, role: Role): void {
-    this.#roles.set(name, role);
+    this.#setRole(name, role);
     this.#records.put(Bucket.authRoles, role.name, role.encode());
+  }
+
+  #setUser(name: string, user: User | undefined): void {
+    const change = userChecksum(user) - userChecksum(this.#users.get(name));
+    this.#grantsChecksum = (this.#grantsChecksum + change) >>> 0;
+    if (user === undefined) this.#users.delete(name);
+    else this.#users.set(name, user);
+  }
+
+  #setRole(name: string, role: Role | undefined): void {
+    const change = roleChecksum(role) - roleChecksum(this.#roles.get(name));
+    this.#grantsChecksum = (this.#grantsChecksum + change) >>> 0;
+    if (role === undefined) this.#roles.delete(name);
+    else this.#roles.set(name, role);
   }
 
   #incrementRevision(): void {
@@ -343,6 +368,21 @@ export class AuthStore {
     this.generation++;
     this.#records.put(Bucket.auth, AuthKey.revision, uint64Bytes(this.revision));
   }
+}
+
+/** Omits the password, which each member of etcd 3.4 hashed with its own salt. */
+function userChecksum(user: User | undefined): number {
+  return user === undefined ? 0 : crc32c(encodeUser({ name: user.name, roles: user.roles }));
+}
+
+/** Ignores the order of the permissions, which depends on the Go release that sorted them. */
+function roleChecksum(role: Role | undefined): number {
+  if (role === undefined) return 0;
+  const seed = crc32c(role.name);
+  return role.permissions.reduce(
+    (sum, { message }) => (sum + crc32c(message, 0, message.length, seed)) >>> 0,
+    seed,
+  );
 }
 
 /** Returns an error if the user or role name is too long, otherwise null. */
@@ -364,9 +404,14 @@ const BASE64 = /^[A-Za-z0-9+/]*={0,2}$/;
 /**
  * Returns the bcrypt hash that the proposing member put in the request, or undefined if it is not
  * valid base64. Before 3.5, etcd wrote the plaintext password to the raft log, and each member
- * hashed it with its own salt. We ignore plaintext passwords, so the user has to set a new one.
+ * hashed it with its own salt. A new member that replays such a log does the same, with etcd's
+ * default cost, which blocks for about 0.1 s. Its salt comes from the name, to be deterministic.
  */
-function decodePasswordHash(request: { readonly hashedPassword: string }): Uint8Array | undefined {
+function decodePasswordHash(request: AuthUserChangePasswordRequest): Uint8Array | undefined {
+  if (request.password !== "" && request.hashedPassword === "") {
+    const salt = encodeBase64(createHash("sha256").update(request.name).digest(), 16);
+    return encoder.encode(hashSync(request.password, `$2a$10$${salt}`));
+  }
   const text = request.hashedPassword.replace(/[\r\n]/g, "");
   if (text.length % 4 !== 0 || !BASE64.test(text)) return undefined;
   return Buffer.from(text, "base64");

@@ -12,6 +12,7 @@
 // lists its latest attachments, so that a repeated check can skip the keys it has already seen.
 
 import { assert } from "../../base/assert.ts";
+import { crc32c } from "../../base/crc32c.ts";
 import { sortIndexes } from "../../base/incremental-sort.ts";
 import { STEP_US, type Steps } from "../../base/job.ts";
 import { ShardedMap } from "../../base/sharded-map.ts";
@@ -77,6 +78,9 @@ export class Leases implements LeaseAttachments {
   /** Called when a revocation begins, while the lease still has its keys. */
   onRevoking: ((lease: Lease) => void) | undefined;
 
+  /** Covers the leases' IDs. It omits the TTLs, whose minimum depends on a flag. */
+  checksum = 0;
+
   readonly epoch: LeaseEpoch;
   readonly #records: RecordStore;
   readonly #minTtl: number;
@@ -101,6 +105,7 @@ export class Leases implements LeaseAttachments {
       lease.remainingTtl = quorateEpoch > 0 ? quorateRemainingTTL : remainingTTL;
       lease.checkpointEpoch = quorateEpoch;
       this.#leases.set(id, lease);
+      this.checksum ^= idChecksum(id);
     });
   }
 
@@ -111,6 +116,7 @@ export class Leases implements LeaseAttachments {
   adopt(other: Leases): void {
     this.epoch.adopt(other.epoch);
     this.#leases = other.#leases;
+    this.checksum = other.checksum;
     this.#leaseOf = other.#leaseOf;
     this.#nonEmptyCount = other.#nonEmptyCount;
   }
@@ -141,6 +147,7 @@ export class Leases implements LeaseAttachments {
     if (this.#leases.has(id)) return Errors.LeaseExist;
     const lease = newLease(id, Math.max(ttl, this.#minTtl));
     this.#leases.set(id, lease);
+    this.checksum ^= idChecksum(id);
     this.#save(lease);
     this.listener?.granted(lease);
     return lease;
@@ -150,6 +157,7 @@ export class Leases implements LeaseAttachments {
   remove(lease: Lease): void {
     assert(lease.keySlots.size === 0, "lease removed before its keys", lease.keySlots.size);
     this.#leases.delete(lease.id);
+    this.checksum ^= idChecksum(lease.id);
     this.#records.delete(Bucket.lease, uint64Bytes(lease.id));
     this.listener?.revoked(lease);
   }
@@ -345,4 +353,9 @@ export function* deleteLeaseKeys(mvcc: Mvcc, lease: Lease): Steps {
     if (at > 0 && at % writeKeysPerStep === 0) yield STEP_US;
     mvcc.deleteSlot(slots[order[at]!]!);
   }
+}
+
+/** A CRC is linear, so without the multiplication, four consecutive IDs would cancel out. */
+function idChecksum(id: bigint): number {
+  return Math.imul(crc32c(uint64Bytes(id)), 0x9e3779b1);
 }
