@@ -6,7 +6,7 @@ import { ETCD_VERSION } from "../base/etcd-version.ts";
 import { attempt, race, sleep, type Task, type TaskScope, waitFor } from "../io/task.ts";
 import type { WriteAdmission } from "../server/admission/admission.ts";
 import type { Authentication } from "../server/auth/authentication.ts";
-import { majorMinor } from "../server/cluster/version-monitor.ts";
+import { majorMinor, needsFullStop } from "../server/cluster/version-monitor.ts";
 import type { Defragmenter } from "../server/maintenance/defragmenter.ts";
 import type { MemberStatus } from "../server/member/status.ts";
 import { debtAllowanceBytes } from "../server/options.ts";
@@ -353,7 +353,7 @@ function rejectDowngrade(
 
 /**
  * Normalizes the target ("3.6" or "3.6.5" becomes "3.6.0"). Returns an error unless it is exactly
- * one minor version below the cluster version.
+ * one minor version below the cluster version, and can share a cluster with this member.
  */
 function validateTarget(version: string, clusterVersion: string | undefined): string | RpcError {
   const parts = /^(\d+)\.(\d+)(?:\.\d+(?:[-+].*)?)?$/.exec(version);
@@ -361,7 +361,8 @@ function validateTarget(version: string, clusterVersion: string | undefined): st
   if (clusterVersion === undefined) return Errors.ClusterVersionUnavailable;
   const [major, minor] = clusterVersion.split(".").map(Number);
   const isAllowed = Number(parts[1]) === major && Number(parts[2]) === minor! - 1;
-  return isAllowed ? `${parts[1]}.${parts[2]}.0` : Errors.InvalidDowngradeTargetVersion;
+  const target = `${parts[1]}.${parts[2]}.0`;
+  return isAllowed && !needsFullStop(target) ? target : Errors.InvalidDowngradeTargetVersion;
 }
 
 function setDowngrade(

@@ -166,7 +166,7 @@ export function debtAllowanceBytes(
 /** How much larger a gRPC message may be than the request in it (etcd: grpcOverheadBytes). */
 export const GRPC_OVERHEAD_BYTES: number = 512 * 1024;
 
-/** The oldest cluster version, which every member supports. */
+/** The version of a cluster whose leader has never reached all members. */
 export const MIN_CLUSTER_VERSION = "3.0.0";
 
 /** Returns the timeout of proposals: 5 s and two election timeouts, as etcd's ReqTimeout. */

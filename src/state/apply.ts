@@ -53,6 +53,7 @@ import {
 import { PendingLeaseCheck } from "./auth/permissions.ts";
 import { AUTH_CHANGES, type AuthChangeKind, requiresAdmin } from "./auth/requests.ts";
 import { deleteLeaseKeys, type Lease } from "./lease/leases.ts";
+import { applyLegacyMetadata } from "./legacy-metadata.ts";
 import { compareMajorMinor, idText, isVersion } from "./members.ts";
 import { KeyValueList } from "./mvcc/key-value-list.ts";
 import { ApplyOutcome } from "./outcome.ts";
@@ -104,9 +105,10 @@ export function apply(state: State, index: number, term: number, data: Uint8Arra
     // A leader's first entry is empty.
     if (data.length > 0) applyRequest(state, data, outcome);
   } catch (error) {
-    // An entry that fails to parse may be a request that etcd 3.5 wrote for its v2 store. Ignore v2
-    // requests without reporting them as malformed.
-    if (!(error instanceof ProtoError && decodeLegacyRequest(data))) skipMalformed(error, outcome);
+    // An entry that fails to parse may be a request that etcd 3.5 wrote for its v2 store.
+    const request = error instanceof ProtoError ? decodeLegacyRequest(data) : undefined;
+    if (request === undefined) skipMalformed(error, outcome);
+    else applyLegacyMetadata(state.members, request);
   }
   if (outcome.continuation === null) finish(state, outcome);
   else {

@@ -7,9 +7,8 @@
 //   4  value
 //   5 and higher: options
 //
-// The v2 store is gone, so these entries are not applied. Members republish the cluster metadata at
-// startup, and server/bootstrap/v2-data.ts ensures that an application's v2 keys are not dropped
-// silently.
+// The v2 store is gone, so only the cluster's metadata is applied (state/legacy-metadata.ts).
+// server/bootstrap/v2-data.ts ensures that an application's v2 keys are not dropped silently.
 
 import { ProtoError, Reader } from "./protobuf/reader.ts";
 
@@ -20,7 +19,7 @@ const RECURSIVE_TAG = 12 << 3;
 
 const METHODS = new Set(["PUT", "POST", "DELETE", "QGET", "SYNC"]);
 
-interface LegacyRequest {
+export interface LegacyRequest {
   readonly method: string;
   readonly path: string;
   readonly value: string;

@@ -3,7 +3,7 @@
 // while members restart. No member may raise an alarm, report a divergence or quarantine itself.
 // Needs Go.
 //
-//   npm run test:e2e -- mixed-soak [MINUTES] [SEED]      default: 60 minutes, a random seed
+//   npm run test:e2e -- mixed-soak [MINUTES] [SEED] [RELEASE]    default: 60, a random seed, 3.7
 
 import assert from "node:assert/strict";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
@@ -11,7 +11,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../../src/client/rpc/client.ts";
-import { stockBinaries } from "../../tools/stock.ts";
+import { type EtcdRelease, etcdBinary } from "../../tools/stock.ts";
 import { SimRandom } from "../simulation/sim-random.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
 import { ProcessCluster } from "../support/process-cluster.ts";
@@ -30,7 +30,7 @@ const directory = mkdtempSync(join(tmpdir(), "quorate-mixed-soak-"));
 const cluster = await ProcessCluster.create(directory, [
   OUR_ETCD,
   OUR_ETCD,
-  stockBinaries("3.7")["etcd"]!,
+  etcdBinary((process.argv[5] ?? "3.7") as EtcdRelease),
 ]);
 const client = new Client({ endpoints: cluster.endpoints });
 

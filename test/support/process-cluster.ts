@@ -384,6 +384,8 @@ async function comparableHashes(
   const hashes = await Promise.all(
     voters.map(({ client }) => client.maintenance.hashKV({ revision }, HASH_CALL)),
   );
+  // etcd 3.5 does not say which revision it has hashed.
+  for (const hash of hashes) hash.hashRevision ||= revision || hash.header!.revision;
   const ranges = hashes.map(
     ({ compactRevision, hashRevision }) => `${compactRevision}..${hashRevision}`,
   );

@@ -9,10 +9,12 @@ import type { WriteAdmission } from "../../server/admission/admission.ts";
 import type { Authentication } from "../../server/auth/authentication.ts";
 import type { ReadBarrier } from "../../server/replication/reads.ts";
 import { type AuthStore, checkName, ROOT } from "../../state/auth/auth-store.ts";
+import { isValidRange, keyRangeOf } from "../../state/auth/role-permissions.ts";
 import { Errors } from "../../wire/errors.ts";
 import { encodePermission, PermissionType } from "../../wire/generated/messages/auth.ts";
 import {
   type AuthRoleAddRequest,
+  type AuthRoleGrantPermissionRequest,
   type AuthUserAddRequest,
   type AuthUserChangePasswordRequest,
   encodeAuthEnableResponse,
@@ -120,12 +122,19 @@ function passthroughMethod(member: AuthBackend, path: string, field: number): [s
   const method = unary((call, bytes, start, end) => {
     // Decode first, because every member must be able to decode the log entry.
     const request = decodeMessage(METHODS.get(path)!.request, bytes, start, end);
-    const isRoleAdd = path === Paths.Auth.RoleAdd;
-    const error = isRoleAdd ? checkName((request as AuthRoleAddRequest).name) : null;
+    const error = checkBeforeProposal(path, request);
     if (error !== null) call.fail(error);
     else propose(member, call, field, bytes.subarray(start, end));
   });
   return [path, method];
+}
+
+/** Rejects the requests that an etcd member would apply differently, or would crash on. */
+function checkBeforeProposal(path: string, request: unknown): RpcError | null {
+  if (path === Paths.Auth.RoleAdd) return checkName((request as AuthRoleAddRequest).name);
+  if (path !== Paths.Auth.RoleGrantPermission) return null;
+  const { perm } = request as AuthRoleGrantPermissionRequest;
+  return perm === undefined || isValidRange(keyRangeOf(perm)) ? null : Errors.InvalidAuthMgmt;
 }
 
 function propose(member: AuthBackend, call: UnaryCall, field: number, request: Uint8Array): void {

@@ -411,6 +411,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     loop,
     peers,
     leadership: cluster.leadership,
+    versionMonitor: cluster.versionMonitor,
     checkpointer: snapshots.checkpointer,
     consistency,
     quarantine,

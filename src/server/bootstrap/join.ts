@@ -10,7 +10,12 @@ import type { Logger } from "../../base/log.ts";
 import type { Network, PeerResponse } from "../../io/io.ts";
 import { attempt, type Task, waitFor } from "../../io/task.ts";
 import { compareMajorMinor, idText, type MemberRecord } from "../../state/members.ts";
-import { clusterVersionOf, fetchVersions } from "../cluster/version-monitor.ts";
+import {
+  clusterVersionOf,
+  FULL_STOP_ADVICE,
+  fetchVersions,
+  needsFullStop,
+} from "../cluster/version-monitor.ts";
 import { type JoinedCluster, MIN_CLUSTER_VERSION, requestTimeoutMs } from "../options.ts";
 import { decodePeerMembers, queryPeer } from "../peer-http.ts";
 
@@ -211,6 +216,10 @@ function* isCompatible(
     if (version === undefined) {
       log.warn("failed to parse cluster version of remote member", fields);
       continue;
+    }
+    if (needsFullStop(version)) {
+      log.warn(FULL_STOP_ADVICE, fields);
+      return false;
     }
     if (compareMajorMinor(version, lowest) < 0) {
       const text = "cluster version of remote member is not compatible; too low";

@@ -66,7 +66,7 @@ class Fixture {
   #respond(url: string): PeerResponse | PeerError {
     const etcdserver = this.versions.get(url);
     if (etcdserver === undefined) return new PeerError("refused", "connection refused");
-    const body = Buffer.from(JSON.stringify({ etcdserver, etcdcluster: "3.7.0" }));
+    const body = Buffer.from(JSON.stringify({ etcdserver, etcdcluster: this.clusterVersion }));
     return { status: 200, headers: {}, body };
   }
 }
@@ -137,4 +137,18 @@ test("the leader ends a completed downgrade", () => {
   fixture.downgradeTo("3.7.0");
   fixture.clock.advance(5000);
   assert.equal(fixture.applied.state.members.downgrade.enabled, false);
+});
+
+test("a member from etcd 3.4 waits for all others, and the cluster then stays at 3.5", () => {
+  const fixture = new Fixture("http://b", "http://c");
+  fixture.applied.state.members.setClusterVersion("3.4.0");
+  const tasks = new TaskScope();
+  tasks.spawn("wait", fixture.monitor.awaitCompatiblePeers());
+  fixture.versions.set("http://b", "3.7.5");
+  for (const version of ["3.4.23", undefined, "3.7.5"]) {
+    fixture.versions.set("http://c", version);
+    fixture.clock.advance(100_000);
+    const expected = version === "3.7.5" ? [[], "3.5.0"] : [["wait"], "3.4.0"];
+    assert.deepEqual([tasks.runningNames, fixture.clusterVersion], expected);
+  }
 });

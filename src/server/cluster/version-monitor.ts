@@ -7,9 +7,13 @@
 //                            downgrade ends when all of them run the target
 //
 // Each member then updates the storage version in its own database.
+//
+// A cluster that comes from etcd 3.4 or 3.5 stays at 3.5. etcd 3.5 exits when it finds a higher
+// version in its snapshot or log, and a downgrade needs every member to be healthy, which is
+// unlikely when an operator wants to go back. No feature of Quorate needs a higher version.
 
-import { ETCD_VERSION } from "../../base/etcd-version.ts";
-import type { Logger } from "../../base/log.ts";
+import { ETCD_VERSION, MIN_PEER_VERSION } from "../../base/etcd-version.ts";
+import { type Logger, silentLogger } from "../../base/log.ts";
 import type { Clock, Network, PeerResponse } from "../../io/io.ts";
 import { all, attempt, sleep, type Task, type TaskScope } from "../../io/task.ts";
 import { compareMajorMinor, idText, type MemberRecord } from "../../state/members.ts";
@@ -30,6 +34,31 @@ const INTERVAL_MS = 4000;
  * the warnings about a member that is unreachable or has a higher version.
  */
 const SETTLED_INTERVAL_MS = 60_000;
+/** The cluster is down while its members wait for each other, so they ask often. */
+const PEER_RETRY_MS = 250;
+
+export const FULL_STOP_ADVICE: string =
+  "etcd before 3.5 cannot share a cluster with Quorate, so stop all members before you replace " +
+  "them (docs/guides/migration.md)";
+
+/** Reports whether a cluster of this version may have members that are too old to be our peers. */
+export function needsFullStop(clusterVersion: string | undefined): boolean {
+  // While the version is undecided, only the transport keeps such members away.
+  if (clusterVersion === undefined || clusterVersion === MIN_CLUSTER_VERSION) return false;
+  return !isSupported(clusterVersion);
+}
+
+function isSupported(version = ""): boolean {
+  return (
+    clusterVersionOf(version) !== undefined && compareMajorMinor(version, MIN_PEER_VERSION) >= 0
+  );
+}
+
+/** Returns the version to which this member raises a cluster at most. */
+function highestVersion(clusterVersion: string): string {
+  const isHeld = clusterVersion === MIN_PEER_VERSION || needsFullStop(clusterVersion);
+  return isHeld ? MIN_PEER_VERSION : clusterVersionOf(ETCD_VERSION)!;
+}
 
 interface VersionMonitorDeps {
   readonly clock: Clock;
@@ -56,6 +85,35 @@ export class VersionMonitor {
     const { tasks, options } = this.#deps;
     tasks.spawn("version monitor", this.#checkPeriodically());
     if (options.downgradeCheckMs > 0) tasks.spawn("downgrade monitor", this.#watchDowngrades());
+  }
+
+  /**
+   * Returns once every member is known to understand this member's log entries. Until then, this
+   * member must stay out of Raft. An unreachable member counts as too old.
+   */
+  *awaitCompatiblePeers(): Task {
+    const { clock, log, state, memberId } = this.#deps;
+    if (!needsFullStop(state.members.clusterVersion)) return;
+    for (let logged = ""; ; yield* sleep(clock, PEER_RETRY_MS)) {
+      const reports = yield* this.#queryVersions(silentLogger);
+      // The others have already migrated, and may have removed a member since.
+      if (reports.some(({ versions }) => isSupported(versions?.etcdcluster))) return;
+      const members = reports
+        .filter(({ versions }) => !isSupported(versions?.etcdserver))
+        .map(({ id, versions }) => {
+          const name = state.members.find(id)?.name || idText(id);
+          return `${name} ${versions ? `runs etcd ${versions.etcdserver}` : "is unreachable"}`;
+        })
+        .join(", ");
+      if (members === "") return;
+      if (members === logged) continue;
+      logged = members;
+      log.warn("not joining the cluster until all members run Quorate", {
+        "local-member-id": idText(memberId),
+        members,
+        advice: `${FULL_STOP_ADVICE}, or reinstall etcd on this member`,
+      });
+    }
   }
 
   /**
@@ -108,6 +166,7 @@ export class VersionMonitor {
     const { members, storageVersion } = this.#deps.state;
     const { clusterVersion, downgrade } = members;
     if (clusterVersion === undefined || downgrade.enabled) return false;
+    if (clusterVersion === MIN_PEER_VERSION) return true;
     return (
       storageVersion === clusterVersion && compareMajorMinor(clusterVersion, ETCD_VERSION) >= 0
     );
@@ -123,8 +182,8 @@ export class VersionMonitor {
     }
   }
 
-  #queryVersions(): Task<MemberVersions[]> {
-    const { network, log, memberId, state, options } = this.#deps;
+  #queryVersions(log: Logger = this.#deps.log): Task<MemberVersions[]> {
+    const { network, memberId, state, options } = this.#deps;
     const { members } = state;
     const timeoutMs = requestTimeoutMs(options);
     const { clusterVersion } = members;
@@ -161,8 +220,11 @@ export class VersionMonitor {
     const { clusterVersion, downgrade } = this.#deps.state.members;
     if (clusterVersion === undefined) return lowest ?? MIN_CLUSTER_VERSION;
     if (lowest === undefined) return undefined;
-    if (!downgrade.enabled)
-      return compareMajorMinor(clusterVersion, lowest) < 0 ? lowest : undefined;
+    if (!downgrade.enabled) {
+      const highest = highestVersion(clusterVersion);
+      const version = compareMajorMinor(lowest, highest) < 0 ? lowest : highest;
+      return compareMajorMinor(clusterVersion, version) < 0 ? version : undefined;
+    }
     const target = downgrade.targetVersion;
     if (compareMajorMinor(target, clusterVersion) === 0) return undefined;
     for (const [name, version] of [

@@ -20,6 +20,7 @@ import type { Backend } from "../../storage/backend.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
 import type { EvictionMonitor } from "../auto-join/eviction-monitor.ts";
 import type { Leadership } from "../cluster/leadership.ts";
+import type { VersionMonitor } from "../cluster/version-monitor.ts";
 import type { ConsistencyCheck } from "../integrity/consistency-check.ts";
 import type { Quarantine } from "../integrity/quarantine.ts";
 import type { Repair } from "../integrity/repair.ts";
@@ -90,6 +91,7 @@ interface LifecycleDeps {
   readonly loop: Loop;
   readonly peers: Peers;
   readonly leadership: Leadership;
+  readonly versionMonitor: Pick<VersionMonitor, "awaitCompatiblePeers">;
   readonly checkpointer: IndexCheckpointer;
   readonly consistency: ConsistencyCheck;
   readonly quarantine: Quarantine;
@@ -115,7 +117,8 @@ export class Lifecycle {
 
   /**
    * Starts the member; `onReady` is called later. A member that was just restored from a backup
-   * first compares its data with its peers'. Until that is done, it responds but does not vote.
+   * first compares its data with its peers', and one that comes from etcd 3.4 waits until they are
+   * all replaced. Meanwhile, it responds but does not vote.
    */
   start(): void {
     const { peers, initialPeers, bootCorruption, tasks } = this.#deps;
@@ -123,10 +126,11 @@ export class Lifecycle {
     peers.start(initialPeers);
     const corruption = bootCorruption();
     if (corruption !== undefined) this.handleCorruption(corruption);
-    tasks.spawn("startup", this.#joinUnlessRestoredDifferently());
+    tasks.spawn("startup", this.#joinIfSafe());
   }
 
-  *#joinUnlessRestoredDifferently(): Task {
+  *#joinIfSafe(): Task {
+    yield* this.#deps.versionMonitor.awaitCompatiblePeers();
     const mismatch = yield* attempt(this.#deps.consistency.compareIfRestored());
     if (this.#isStopping) return;
     if (mismatch instanceof Error) this.reportFatal(mismatch);

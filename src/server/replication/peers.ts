@@ -5,7 +5,7 @@
 //           ─ snapshot ─► sink (snapshots/receiver.ts)                          └► SnapshotSender
 //           ─ request ──► member/peer-requests.ts
 
-import { ETCD_VERSION } from "../../base/etcd-version.ts";
+import { ETCD_VERSION, MIN_PEER_VERSION } from "../../base/etcd-version.ts";
 import type { Logger } from "../../base/log.ts";
 import type {
   Clock,
@@ -19,7 +19,7 @@ import type { Raft } from "../../raft/raft.ts";
 import { decodeMember, idText, type MemberRecord, type Members } from "../../state/members.ts";
 import type { ConfChangeOutcome } from "../../state/state.ts";
 import { ConfChangeType, type Message, MessageType } from "../../wire/generated/messages/raft.ts";
-import { MIN_CLUSTER_VERSION, requestTimeoutMs } from "../options.ts";
+import { requestTimeoutMs } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import { RejectingSink, type SnapshotReceiver } from "../snapshots/receiver.ts";
 import { isForRepair, type SnapshotSender } from "../snapshots/sender.ts";
@@ -64,7 +64,7 @@ export class Peers implements PeerHandlers {
   readonly memberId: bigint;
   readonly clusterId: bigint;
   readonly version: string = ETCD_VERSION;
-  readonly minClusterVersion: string = MIN_CLUSTER_VERSION;
+  readonly minClusterVersion: string = MIN_PEER_VERSION;
   /** False while this member only serves peer requests and does not participate in Raft. */
   isParticipating = true;
   readonly #deps: PeersDeps;

@@ -16,7 +16,8 @@
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Disk } from "../../io/io.ts";
-import { decodeMemberValue, encodeMember, idText, Members } from "../../state/members.ts";
+import { applyLegacyMetadata } from "../../state/legacy-metadata.ts";
+import { encodeMember, idText, Members } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { Bucket } from "../../storage/schema.ts";
@@ -28,8 +29,6 @@ import { decodeLegacyRequest } from "../../wire/legacy-request.ts";
 import { confChangeOf } from "../conf-change.ts";
 
 const NO_MEMBERS: V2Membership = { members: [], removed: [], version: undefined };
-/** The path of a member's name and client URLs in the v2 store. */
-const ATTRIBUTES = /^\/0\/members\/([0-9a-f]+)\/attributes$/;
 
 interface LoggedMembersDeps {
   readonly disk: Disk;
@@ -97,8 +96,10 @@ export function replayMembers(
   members.restore();
   for (const entry of entries) {
     if (entry.index > appliedIndex) break;
-    if (entry.type === EntryType.EntryNormal) applyAttributes(members, entry.data);
-    else {
+    if (entry.type === EntryType.EntryNormal) {
+      const request = decodeLegacyRequest(entry.data);
+      if (request !== undefined) applyLegacyMetadata(members, request);
+    } else {
       const change = confChangeOf(entry);
       if (members.validate(change) === null) members.apply(change);
     }
@@ -123,18 +124,5 @@ export function snapFileMembers({
     // The checksum was valid, so the file has an unknown format.
     if (error instanceof SyntaxError) return undefined;
     throw error;
-  }
-}
-
-/** Applies a v2 request that sets a member's name and client URLs. Ignores all other requests. */
-function applyAttributes(members: Members, data: Uint8Array): void {
-  const { path = "", value = "" } = decodeLegacyRequest(data) ?? {};
-  const id = ATTRIBUTES.exec(path)?.[1];
-  if (id === undefined) return;
-  try {
-    const { name, clientUrls } = decodeMemberValue(JSON.parse(value));
-    members.setAttributes(BigInt(`0x${id}`), name, clientUrls);
-  } catch (error) {
-    if (!(error instanceof SyntaxError)) throw error;
   }
 }

@@ -7,7 +7,14 @@ import { strict as assert } from "node:assert";
 import { test } from "node:test";
 import { variants } from "../../support/scale.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
-import { type Flavor, load, programOf, SHORT_LOG, withCluster } from "./mixed-cluster.ts";
+import {
+  ETCD_35,
+  type Flavor,
+  load,
+  programOf,
+  shortLogFor,
+  withCluster,
+} from "./mixed-cluster.ts";
 
 const root = temporaryDirectory("changes");
 
@@ -23,13 +30,20 @@ const pairs: readonly (readonly [readonly Flavor[], Flavor])[] = [
   [["3.7"], "ours"],
   [["ours", "3.6"], "3.6"],
   [["ours"], "ours"],
+  ...ETCD_35.flatMap(
+    (version) =>
+      [
+        [[version], "ours"],
+        [["ours", version], version],
+      ] as const,
+  ),
 ];
 
 for (const [old, added] of variants(pairs, 2)) {
   test(`two members (${added}) join a cluster (${old}), then the first member leaves`, {
     timeout: 600_000,
   }, async () => {
-    await withCluster(root, old, SHORT_LOG, async (cluster) => {
+    await withCluster(root, old, shortLogFor(old), async (cluster) => {
       const [first] = cluster.members;
       await load(cluster, 1, OPERATIONS);
       await cluster.add(programOf(added));
@@ -42,6 +56,11 @@ for (const [old, added] of variants(pairs, 2)) {
       await cluster.promote(last);
       await load(cluster, 4, OPERATIONS);
       await cluster.assertEqual();
+      const { members } = await last.client.cluster.memberList({ linearizable: true });
+      assert.ok(
+        members.every(({ name }) => name !== ""),
+        "a member's name was not applied",
+      );
       await cluster.makeLeader(last);
       await cluster.remove(first!);
       await first!.untilExited();
@@ -51,7 +70,7 @@ for (const [old, added] of variants(pairs, 2)) {
   });
 }
 
-for (const version of variants(["3.7", "3.6"] as const, 1)) {
+for (const version of variants(["3.7", "3.6", ...ETCD_35] as const, 1)) {
   test(`our leader is removed by ${version} members, and its process exits`, {
     timeout: 600_000,
   }, async () => {

@@ -6,7 +6,7 @@ import assert from "node:assert/strict";
 import { mkdtempSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
-import { stockBinaries } from "../../../tools/stock.ts";
+import { etcdBinary } from "../../../tools/stock.ts";
 import { Workload } from "../../integration/cluster/workload.ts";
 import { describe } from "../../model/linearizability/history.ts";
 import { findViolation } from "../../model/linearizability/linearizable.ts";
@@ -17,14 +17,13 @@ import { ProcessCluster } from "../../support/process-cluster.ts";
 import { variants } from "../../support/scale.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { atIntervals, until } from "../../support/until.ts";
+import { ETCD_35, shortLogFor } from "./mixed-cluster.ts";
 
 const HEALTHY_WITHIN_MS = 60_000;
 const KEYS = 24;
 const CLIENTS_PER_MEMBER = 3;
 const OPERATIONS = 1000;
 const OPERATIONS_BETWEEN_REPLACEMENTS = 200;
-/** Small values, so that members truncate logs and send snapshots during the migration. */
-const FLAGS = ["--snapshot-count=300", "--snapshot-catchup-entries=100"];
 
 const root = temporaryDirectory("migration");
 
@@ -32,16 +31,18 @@ const root = temporaryDirectory("migration");
 const MIGRATIONS = [
   ["3.7", true],
   ["3.6", false],
+  ...ETCD_35.map((version) => [version, true] as const),
 ] as const;
 
 for (const [version, rollsBack] of variants(MIGRATIONS, 1)) {
   test(`a rolling migration from etcd ${version}${rollsBack ? " and back" : ""} is linearizable`, async (context) => {
-    const stock = stockBinaries(version)["etcd"]!;
+    const stock = etcdBinary(version);
+    const flags = shortLogFor([version]);
     const directory = mkdtempSync(join(root, version));
     const cluster = await ProcessCluster.create(directory, [stock, stock, stock]);
     const workload = new Workload("migrated", KEYS);
     try {
-      for (const member of cluster.members) member.start(FLAGS);
+      for (const member of cluster.members) member.start(flags);
       await cluster.untilHealthy(HEALTHY_WITHIN_MS);
       const random = new Lcg(1);
       for (const endpoint of cluster.endpoints) {
@@ -54,9 +55,11 @@ for (const [version, rollsBack] of variants(MIGRATIONS, 1)) {
           const target = workload.completedCount + OPERATIONS_BETWEEN_REPLACEMENTS;
           await until(() => workload.completedCount >= target, atIntervals);
           await member.stop("SIGTERM");
-          member.start(FLAGS, program);
+          member.start(flags, program);
           await cluster.untilHealthy(HEALTHY_WITHIN_MS);
         }
+        // Each new leader reconsiders the cluster version.
+        for (const member of cluster.members) await cluster.makeLeader(member);
       }
       const isEnough = (): boolean => workload.completedCount > OPERATIONS;
       await until(isEnough, { ...atIntervals, what: `${OPERATIONS} operations` });

@@ -1,14 +1,17 @@
-// Helpers for clusters that mix Quorate with two versions of etcd.
+// Helpers for clusters that mix Quorate with etcd.
 
 import { mkdtempSync } from "node:fs";
 import { join } from "node:path";
 import { Client } from "../../../src/client/rpc/client.ts";
-import { stockBinaries } from "../../../tools/stock.ts";
+import { type EtcdRelease, etcdBinary } from "../../../tools/stock.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { runMixedLoad } from "../../support/mixed-load.ts";
 import { ProcessCluster } from "../../support/process-cluster.ts";
 
-export type Flavor = "ours" | "3.7" | "3.6";
+export type Flavor = "ours" | EtcdRelease;
+
+/** An early, a middle and the newest release of etcd 3.5. */
+export const ETCD_35: readonly EtcdRelease[] = ["3.5.1", "3.5.16", "3.5"];
 
 /** Short logs, so that a member needs a snapshot even after a short absence. */
 export const SHORT_LOG: readonly string[] = [
@@ -16,8 +19,13 @@ export const SHORT_LOG: readonly string[] = [
   "--snapshot-catchup-entries=10",
 ];
 
+/** Like `SHORT_LOG`, but etcd 3.5 always keeps 5,000 entries for its followers. */
+export function shortLogFor(flavors: readonly Flavor[]): readonly string[] {
+  return flavors.some((flavor) => flavor.startsWith("3.5")) ? SHORT_LOG.slice(0, 1) : SHORT_LOG;
+}
+
 export function programOf(flavor: Flavor): string {
-  return flavor === "ours" ? OUR_ETCD : stockBinaries(flavor)["etcd"]!;
+  return flavor === "ours" ? OUR_ETCD : etcdBinary(flavor);
 }
 
 /** Sends requests of all kinds through the running voters. */
