@@ -64,7 +64,7 @@ const JOBS: readonly Job[] = [
   {
     name: "install",
     // The release workflow sets RELEASE_FLAGS, so that this job tests what is then published.
-    command: `npm run release -- $RELEASE_FLAGS && ${E2E} install`,
+    command: `npm run release -- $RELEASE_FLAGS && ${E2E} install && ${E2E} install cluster`,
     needs: {
       ar: "binutils",
       debootstrap: "debootstrap",
@@ -110,7 +110,7 @@ const JOBS: readonly Job[] = [
     command: `DAMAGE_SEEDS=1000 ${FULL} npm test -- test/simulation/damage`,
   },
   { name: "auto-join", command: `${E2E} auto-join` },
-  { name: "mixed-soak", command: `${E2E} mixed-soak 5` },
+  { name: "mixed-soak", command: `${E2E} mixed-soak 5 && ${E2E} mixed-soak 5 1 3.5.1` },
   { name: "outages", command: `${E2E} outages 10` },
   { name: "churn", command: `${E2E} churn` },
   { name: "corruption", command: `${E2E} corruption 20` },
@@ -135,7 +135,7 @@ const JOBS: readonly Job[] = [
   { name: "console-million", command: `${E2E} console --million`, needs: CHROMIUM },
   {
     name: "patroni",
-    command: `${E2E} patroni`,
+    command: `${E2E} patroni && ${E2E} patroni migration`,
     needs: { pg_ctlcluster: "postgresql" },
   },
   {

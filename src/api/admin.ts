@@ -103,8 +103,8 @@ export function adminMethods(member: AdminDeps): [string, Method][] {
 }
 
 /** Reads the counters in one step, so that they are consistent, and encodes them in several. */
-function* encodeUsage(
-  member: AdminDeps,
+export function* encodeUsage(
+  member: UsageSource,
   prefix: string,
   depth: number,
   scan: TopKeysScan,
@@ -167,7 +167,7 @@ function keyUsage({ key, bytes, version, createRevision, modRevision }: ScannedK
   return { key: latin1Bytes(key), bytes, version, createRevision, modRevision };
 }
 
-function findings(member: AdminDeps, mostWritten: readonly ScannedKey[]): FindingInit[] {
+function findings(member: UsageSource, mostWritten: readonly ScannedKey[]): FindingInit[] {
   const { mvcc, state, usage } = member;
   return findPatterns({
     space: mvcc.spaceUsage,
@@ -289,4 +289,18 @@ function callerAudience({ auth, canAuthenticate }: AdminDeps, call: UnaryCall): 
   if (!canAuthenticate()) return "unauthenticated";
   if (auth.checkAdminCall(call) === null) return "admin";
   return auth.checkUser(auth.authInfoOf(call)) === null ? "user" : "unauthenticated";
+}
+
+/** A member, or a snapshot of an etcd member that etcdctl has downloaded. */
+export interface UsageSource extends Pick<AdminDeps, "mvcc"> {
+  readonly headers: Pick<AdminDeps["headers"], "encode">;
+  readonly backend: Pick<Backend, "sizeBytes" | "sizeInUseBytes">;
+  readonly usage: Pick<
+    UsageMonitor,
+    "uptimeMs" | "consecutiveGrowthMinutes" | "recentLockAttempts"
+  >;
+  readonly state: {
+    readonly quota: Pick<State["quota"], "reportedQuotaBytes">;
+    readonly leases: Pick<State["leases"], "count" | "emptyCount">;
+  };
 }

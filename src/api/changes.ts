@@ -1,13 +1,15 @@
 // Admin.Changes: the revisions that have changed a range of keys (state/mvcc/range-history.ts).
 
+import type { Steps } from "../base/job.ts";
 import { latin1 } from "../base/latin1.ts";
 import type { Authentication } from "../server/auth/authentication.ts";
 import type { ReadBarrier } from "../server/replication/reads.ts";
 import { reportedKey } from "../server/usage/client-activity.ts";
 import type { UsageMonitor } from "../server/usage/usage-monitor.ts";
-import { decodeRangeEnd } from "../state/mvcc/mvcc.ts";
+import { decodeRangeEnd, type Mvcc } from "../state/mvcc/mvcc.ts";
 import { listChanges } from "../state/mvcc/range-history.ts";
 import { Errors } from "../wire/errors.ts";
+import type { ChangesRequest, ChangesResponse } from "../wire/generated/messages/quorate.ts";
 import { encodeRangeRequest } from "../wire/generated/messages/rpc-kv.ts";
 import { Paths } from "../wire/generated/services.ts";
 import { RequestField } from "../wire/internal-raft-request.ts";
@@ -31,18 +33,17 @@ export function changesMethod(member: ChangesDeps): [string, Method] {
   const { mvcc, auth, usage, headers } = member;
   let scanCount = 0;
 
-  function* scan(query: Parameters<typeof listChanges>[1]) {
+  function* scan(request: ChangesRequest) {
     scanCount++;
     try {
-      return yield* listChanges(mvcc, query);
+      return yield* findChanges(mvcc, request);
     } finally {
       scanCount--;
     }
   }
 
   return unaryRpc(Paths.Admin.Changes, (call, request, respond) => {
-    const { key, rangeEnd, revision, deletesOnly } = request;
-    const limit = Math.min(request.limit > 0 ? request.limit : Infinity, MAX_LISTED_REVISIONS);
+    const { key, rangeEnd, revision } = request;
     afterReadBarrier(member, call, () => {
       const range = encodeRangeRequest({ key, rangeEnd });
       const upTo = revision > 0 ? revision : mvcc.currentRevision;
@@ -57,22 +58,34 @@ export function changesMethod(member: ChangesDeps): [string, Method] {
         call.fail(error);
         return;
       }
-      const from = latin1(key);
-      const to = rangeEnd.length === 0 ? `${from}\0` : decodeRangeEnd(rangeEnd, 0, rangeEnd.length);
-      const steps = scan({ from, to, upTo, deletesOnly, limit: limit + 1 });
-      runStepsForCall(member, call, Paths.Admin.Changes, steps, (rows) => {
-        const timeOf = usage.revisionTimes();
-        respond({
-          header: headers.encode(),
-          changes: rows.slice(0, limit).map((row) => ({
-            ...row,
-            firstKey: reportedKey(row.firstKey),
-            time: timeOf(row.revision),
-          })),
-          more: rows.length > limit,
-          compactRevision: Math.max(0, mvcc.compactRevision),
-        });
-      });
+      runStepsForCall(
+        member,
+        call,
+        Paths.Admin.Changes,
+        scan({ ...request, revision: upTo }),
+        (list) => {
+          const timeOf = usage.revisionTimes();
+          const changes = list.changes.map((row) => ({ ...row, time: timeOf(row.revision) }));
+          respond({ ...list, header: headers.encode(), changes });
+        },
+      );
     });
   });
+}
+
+/** Returns the response without its header and times. The request's revision must be readable. */
+export function* findChanges(mvcc: Mvcc, request: ChangesRequest): Steps<ChangesResponse> {
+  const { key, rangeEnd, revision: upTo, deletesOnly } = request;
+  const limit = Math.min(request.limit > 0 ? request.limit : Infinity, MAX_LISTED_REVISIONS);
+  const from = latin1(key);
+  const to = rangeEnd.length === 0 ? `${from}\0` : decodeRangeEnd(rangeEnd, 0, rangeEnd.length);
+  const rows = yield* listChanges(mvcc, { from, to, upTo, deletesOnly, limit: limit + 1 });
+  return {
+    header: undefined,
+    changes: rows
+      .slice(0, limit)
+      .map((row) => ({ ...row, firstKey: reportedKey(row.firstKey), time: undefined })),
+    more: rows.length > limit,
+    compactRevision: Math.max(0, mvcc.compactRevision),
+  };
 }

@@ -490,6 +490,9 @@ const USAGE = `Usage:
   etcd validate [flags]
     Check a configuration, with its files and certificates, without starting a server.
 
+  etcd validate --migration [flags]
+    Also check whether the running etcd cluster can migrate, and how. Reads the ETCDCTL_* variables.
+
   etcd --version
     Show the version of etcd.
 

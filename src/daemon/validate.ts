@@ -31,8 +31,11 @@ import { tlsErrorText } from "../net/tls/tls-error-text.ts";
 import { trialHandshake } from "../net/tls/trial-handshake.ts";
 import { namesakesOf, rivalsOf } from "../net/tls/trust-store.ts";
 import { isS3Location } from "../server/backup/backup-store.ts";
+import { V2DataError } from "../server/bootstrap/v2-data.ts";
+import { FULL_STOP_ADVICE } from "../server/cluster/version-monitor.ts";
 import { memberPaths } from "../storage/data-dir.ts";
 import { hasSecureClientUrl } from "./config/port-tls.ts";
+import { inspectEtcdData } from "./etcd-data.ts";
 import { type ConfigDeps, type LoadedConfig, loadConfig, StartupAborted } from "./load-config.ts";
 import { LeveledLogger, logFileOf } from "./telemetry/logger.ts";
 
@@ -46,16 +49,20 @@ const SINGLE_PORT_WARNING = /^Running http and grpc server on single port/;
 const CONNECT_TIMEOUT_MS = 1000;
 
 /** The messages are sets, because several checks can find the same mistake. */
-interface Findings {
+export interface Findings {
   readonly errors: Set<string>;
   readonly warnings: Set<string>;
 }
 
+/** Checks the running cluster for `--migration`, and returns how to migrate. */
+type MigrationCheck = (config: EtcdConfig, findings: Findings) => Promise<string>;
+
 /** Prints the findings, and returns the exit code: 0 if valid, 1 if not, 2 for an unknown flag. */
-export async function validate(deps: ConfigDeps): Promise<number> {
+export async function validate(deps: ConfigDeps, checkMigration?: MigrationCheck): Promise<number> {
   const findings: Findings = { errors: new Set(), warnings: new Set() };
   const { errors, warnings } = findings;
   let code = 0;
+  let approval = "The configuration is valid.";
   try {
     const loaded = await loadWithoutLog(deps, findings);
     await checkAddresses(loaded.config, findings);
@@ -63,6 +70,10 @@ export async function validate(deps: ConfigDeps): Promise<number> {
     checkOutputs(loaded.config, findings);
     await checkClientCertificate(loaded.config, findings);
     await checkPeerCertificates(loaded.config, findings);
+    const isMigration = checkMigration !== undefined;
+    if (loaded.memberInitialized) checkEtcdData(deps, loaded.config, { ...findings, isMigration });
+    else if (isMigration) errors.add("run this check on a member's host, with its configuration");
+    if (isMigration) approval = await checkMigration(loaded.config, findings);
   } catch (error) {
     if (!(error instanceof StartupAborted)) throw error;
     // --help or --version.
@@ -72,7 +83,8 @@ export async function validate(deps: ConfigDeps): Promise<number> {
   if (errors.size > 0) code ||= 1;
   for (const text of warnings) deps.stderr(`warning: ${printable(text)}\n`);
   for (const text of errors) deps.stderr(`error: ${printable(text)}\n`);
-  if (code === 0) deps.stdout("The configuration is valid.\n");
+  if (code === 0) deps.stdout(`${approval}\n`);
+  else if (checkMigration !== undefined) deps.stderr("NOT READY to migrate.\n");
   else deps.stderr("The configuration is not valid.\n");
   return code;
 }
@@ -195,6 +207,22 @@ async function checkDataDirectory(
     errors.add(`${database} is missing, although ${wal} has a WAL; check --data-dir`);
   } else if (process.getuid?.() === 0 && statSync(database).uid !== 0) {
     warnings.add("file permissions were not checked; run this command as the member's user");
+  }
+}
+
+function checkEtcdData(
+  { disk }: ConfigDeps,
+  config: EtcdConfig,
+  { errors, warnings, isMigration }: Findings & { readonly isMigration: boolean },
+): void {
+  try {
+    const { v2Keys = [], needsFullStop } = inspectEtcdData(disk, config) ?? {};
+    if (v2Keys.length > 0 && !config.discardsV2Data) errors.add(new V2DataError(v2Keys).message);
+    // Without --migration, the question is whether this one member can be restarted.
+    if (needsFullStop && !isMigration) errors.add(FULL_STOP_ADVICE);
+  } catch (error) {
+    const text = `failed to check the data's version and v2 keys: ${(error as Error).message}`;
+    (isMigration ? errors : warnings).add(text);
   }
 }
 

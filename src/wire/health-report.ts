@@ -65,6 +65,11 @@ export function isWorking({ status }: { readonly status: string }): boolean {
   return WORKING.includes(status);
 }
 
+/** Reports whether etcdctl has made the member's report from etcd's API. */
+export function runsEtcd({ report }: MemberHealth): boolean {
+  return report?.version === "";
+}
+
 /** Returns a group of members that all reach each other. It is nearly always the largest. */
 export function connectedGroup<Member>(
   members: readonly Member[],

@@ -40,7 +40,8 @@ export type ProblemCode =
   | ("backup-failed" | "continuous-backup-failing" | "backup-lost" | "retention-cut-short")
   | ("config-drift" | "peer-port-admits-clients" | "client-locked-out" | "throttle-active")
   | ("split-brain" | "duplicate-member" | "stale-member" | "member-partitioned" | "peer-link")
-  | ("different-clusters" | `endpoint-${"connection" | "tls" | "auth" | "unsupported"}`);
+  | ("different-clusters" | `endpoint-${"connection" | "tls" | "auth"}`)
+  | ("incompatible-versions" | "not-checked");
 
 interface ProblemType {
   /** A symptom is what clients experience, and a cause, unlike a risk, can bring it about. */
@@ -186,8 +187,10 @@ export const PROBLEMS: Readonly<Record<ProblemCode, ProblemType>> = {
   "endpoint-tls": risk(["NOTICE", "WARNING", "UNKNOWN"], "certificates"),
   /** An endpoint rejects etcdctl's credentials. */
   "endpoint-auth": risk(["UNKNOWN"], ""),
-  /** An endpoint runs etcd. */
-  "endpoint-unsupported": risk(["UNKNOWN"], ""),
+  /** Only some members of an etcd 3.4 cluster were replaced with Quorate. */
+  "incompatible-versions": cause(["CRITICAL"], "member-down"),
+  /** Some members run etcd, which reports less about itself. */
+  "not-checked": risk(["NOTICE"], ""),
 };
 
 /** A problem that this version has found. One in a received report may have any code. */

@@ -3,6 +3,7 @@
 // pip. Patroni is installed from PyPI unless PATRONI_BIN names an existing installation.
 //
 //   npm run test:e2e -- patroni      bootstrap, switchover, failover, leader failure, restore
+//   npm run test:e2e -- patroni migration    etcd 3.5.1 runs out of space, migrates, and goes back
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -11,6 +12,8 @@ import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
+import { etcdBinary } from "../../tools/stock.ts";
+import { operatorOf } from "../compat/cluster/operator.ts";
 import { guideCode } from "../support/guide.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
 import { ProcessCluster } from "../support/process-cluster.ts";
@@ -26,6 +29,9 @@ const STABLE_MS = 15_000;
  */
 const TIMERS = { ttl: 20, loop_wait: 2, retry_timeout: 8 };
 
+const isMigration = process.argv[3] === "migration";
+const firstProgram = isMigration ? etcdBinary("3.5.1") : OUR_ETCD;
+
 type DcsMember = ProcessCluster["members"][number];
 
 class Scenario {
@@ -39,7 +45,8 @@ class Scenario {
     chmodSync(directory, 0o755);
     const bin = patroniBin(directory);
     // The guide's retry_timeout assumes the default election timeout.
-    const cluster = await ProcessCluster.create(directory, [OUR_ETCD, OUR_ETCD, OUR_ETCD], {
+    const cluster = await ProcessCluster.create(directory, Array(3).fill(firstProgram), {
+      flags: isMigration ? ["--quota-backend-bytes=16000000"] : [],
       hasDefaultTimeouts: true,
     });
     for (const member of cluster.members) member.start();
@@ -131,6 +138,42 @@ class Scenario {
     assert.equal(await this.#shell(guideCode("patroni", "Verify")), "pg1\n");
   }
 
+  /** Large values stand in for years of Patroni's updates. */
+  async outOfSpace(): Promise<void> {
+    await this.#shell("while yes | head -c 1000000 | etcdctl put /service/old/status; do :; done");
+    const { ctl, validate } = operatorOf(this.#cluster.members[0]!, {
+      ETCDCTL_USER: "root:secret",
+    });
+    assert.match(await ctl("status"), /^2 CRITICAL.*etcdctl du.*etcdctl reclaim/s);
+    assert.match(await ctl("du"), /^0 .* MB .*\/service\/old\//s);
+    assert.match(await ctl("reclaim --yes"), /^0 .*accepts writes/s);
+    assert.match(await validate("--migration"), /^0 READY.*one member at a time/);
+    await until("pg1 leads", () => this.nodes[0].isPrimary());
+  }
+
+  /** A demotion would end the primary's timeline. */
+  async migrateAndGoBack(): Promise<void> {
+    const [first] = this.nodes;
+    const before = await first.timeline();
+    for (const program of [OUR_ETCD, firstProgram]) {
+      const leader = await this.#leader();
+      for (const member of [...this.#cluster.members.filter((one) => one !== leader), leader]) {
+        await this.#shell(`etcdctl member ok-to-stop ${member.config.name} --wait 5m`);
+        await member.stop("SIGTERM");
+        member.start([], program);
+        await this.#shell("until etcdctl endpoint health; do sleep 1; done");
+      }
+      console.log(await this.#shell("etcdctl status"));
+      // The leader key would expire in this time if Patroni could no longer renew it.
+      for (const endMs = performance.now() + 1500 * TIMERS.ttl; performance.now() < endMs; ) {
+        assert.ok(await first.isPrimary(), "pg1 was demoted");
+        await this.#writeAndRead();
+        await sleep(500);
+      }
+      assert.equal(await first.timeline(), before);
+    }
+  }
+
   async end(): Promise<void> {
     for (const node of this.nodes) node.kill();
     await this.#cluster.close();
@@ -190,7 +233,10 @@ async function until(what: string, holds: () => Promise<boolean>): Promise<void>
 
 const scenario = await Scenario.begin();
 try {
-  for (const step of ["bootstrap", "switchover", "failover", "leaderFailure", "restore"] as const) {
+  const steps = isMigration
+    ? (["bootstrap", "outOfSpace", "migrateAndGoBack"] as const)
+    : (["bootstrap", "switchover", "failover", "leaderFailure", "restore"] as const);
+  for (const step of steps) {
     console.log(step);
     await scenario[step]();
   }

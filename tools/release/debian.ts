@@ -14,7 +14,7 @@ import {
 } from "node:fs";
 import { join } from "node:path";
 import { gzipSync } from "node:zlib";
-import { ETCD_VERSION, PRODUCT_VERSION } from "../../src/base/etcd-version.ts";
+import { ETCD_VERSION, MIN_PEER_VERSION, PRODUCT_VERSION } from "../../src/base/etcd-version.ts";
 import { run } from "../run.ts";
 import { type Architecture, BINARIES, createArchive, SOURCE_DATE_EPOCH } from "./common.ts";
 
@@ -58,8 +58,20 @@ const REMOVE_INIT_SCRIPT =
   'dpkg-maintscript-helper rm_conffile /etc/init.d/etcd 3.7~ etcd-server -- "$@"';
 
 const MAINTAINER_SCRIPTS = {
+  // Stopping etcd is how the operator confirms. If only one member is stopped and replaced, it
+  // waits for the others without harming them.
   preinst: `#!/bin/sh
 set -e
+if [ "$1" = upgrade ] && dpkg --compare-versions "$2" lt ${MIN_PEER_VERSION}~ &&
+  start-stop-daemon --status --name etcd --user etcd &&
+  [ "$(env -i ETCDCTL_API=3 /usr/bin/etcdctl member list 2>/dev/null | wc -l)" != 1 ]; then
+  cat >&2 <<END
+etcd-server: not upgrading, because etcd $2 is running, and cannot share a cluster with Quorate.
+Run "systemctl stop etcd" on ALL members, and then install this package on each of them.
+See usr/share/doc/etcd-server/docs/guides/migration.md in this package.
+END
+  exit 1
+fi
 ${REMOVE_INIT_SCRIPT}
 `,
   postinst: `#!/bin/sh
@@ -122,6 +134,7 @@ const DEPENDS = [
   "init-system-helpers (>= 1.54~)",
 ];
 
+// With a conflict, apt would remove etcd-client before preinst can reject the upgrade.
 const control = (arch: Architecture, sizeKiB: number): string => `Package: etcd-server
 Version: ${VERSION}
 Architecture: ${arch}
@@ -129,7 +142,7 @@ Installed-Size: ${sizeKiB}
 Maintainer: ${MAINTAINER}
 Depends: ${DEPENDS.join(", ")}
 Provides: etcd-client (= ${VERSION}), etcd
-Conflicts: etcd-client, etcd
+Conflicts: etcd
 Replaces: etcd-client, etcd
 Section: net
 Priority: optional

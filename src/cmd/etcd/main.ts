@@ -40,7 +40,11 @@ async function run(signals: StopSignals): Promise<void> {
   }
   if (args[0] === "validate") {
     const { validate } = await import("../../daemon/validate.ts");
-    throw new StartupAborted(await validate(processConfigDeps(args.slice(1))));
+    const flags = args.slice(1).filter((arg) => arg !== "--migration");
+    const migration = args.includes("--migration")
+      ? await import("./migration-check.ts")
+      : undefined;
+    throw new StartupAborted(await validate(processConfigDeps(flags), migration?.checkMigration));
   }
   const configDeps = processConfigDeps(args);
   const loadedConfig = await loadConfig(configDeps);

@@ -23,6 +23,7 @@ import { boot } from "../../server/bootstrap/boot.ts";
 import { diagnose } from "../../server/bootstrap/diagnosis.ts";
 import { DRY_RUN_OPTIONS } from "../../server/bootstrap/dry-run.ts";
 import { V2DataError } from "../../server/bootstrap/v2-data.ts";
+import { FULL_STOP_ADVICE, needsFullStop } from "../../server/cluster/version-monitor.ts";
 import { type Inspection, lastAppliedIndex } from "../../server/damage/inspection.ts";
 import { lastResort, nextStep, rebuildConditions } from "../../server/damage/plan.ts";
 import { findBases } from "../../server/damage/rebuild.ts";
@@ -621,6 +622,9 @@ function checkMembers(
     appliedIndex: index === undefined ? 0 : readUint64(index),
   });
   if (walMembers === undefined) return;
+  if (walMembers.all().length > 1 && needsFullStop(members.clusterVersion)) {
+    report.note(database, `the cluster version is ${members.clusterVersion}`, FULL_STOP_ADVICE);
+  }
   const corrections = members.findCorrections(walMembers);
   for (const { id, description: what } of corrections) {
     const text = `member ${idText(id)} is out of date in the database: according to the WAL, it ${what}`;

@@ -36,7 +36,7 @@ function successorOf(name: string): ServerFlag | undefined {
   return stable === undefined ? undefined : findFlag(stable.replace("catch-up", "catchup"));
 }
 
-/** Converts a value from the configuration file, whose durations are nanoseconds, to flag syntax. */
+/** Converts a value from the file, whose durations are nanoseconds, to flag syntax. */
 export function removedFlagText(name: string, value: unknown): string {
   const isNs = successorOf(name)?.kind.goType === duration.goType && typeof value === "number";
   return isNs ? `${value}ns` : String(value);

@@ -7,7 +7,7 @@
 // - If CAs share a subject, a certificate without an authority key ID is checked only against the
 //   first of them. The CA on which such certificates most likely depend is therefore put first.
 // - A CA that was renewed with the same key may have a new serial number or key ID, while its
-//   certificates name the old one. A reload therefore keeps the old CA certificate until it expires.
+//   certificates name the old one. A reload therefore keeps that certificate until it expires.
 //
 // No key is trusted that the bundle does not list.
 

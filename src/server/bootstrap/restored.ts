@@ -13,12 +13,10 @@ import { Records } from "../../storage/local-record-table.ts";
 import type { LocalRecords } from "../../storage/local-records.ts";
 import { Bucket, uint64Bytes } from "../../storage/schema.ts";
 import type { WalContents, WalSnapshot } from "../../storage/wal/read-log.ts";
-import {
-  CHECKSUM_FORMAT,
-  type ChecksumSample,
-  hasSameData,
-} from "../integrity/checksum-history.ts";
+import { type ChecksumSample, hasSameData } from "../integrity/checksum-history.ts";
 
+/** The version of `hashRestoredState`. A new one also needs a new `CHECKSUM_FORMAT`. */
+const HASH_FORMAT = 2;
 const { alarm, auth, authRoles, authUsers, lease } = Bucket;
 const RESTORED_BUCKETS = [alarm, auth, authRoles, authUsers, lease];
 
@@ -42,7 +40,7 @@ export function isJustRestored(
  */
 export function recordRestore(records: LocalRecords, state: State): void {
   const restore = {
-    format: CHECKSUM_FORMAT,
+    format: HASH_FORMAT,
     index: state.appliedIndex,
     revision: state.mvcc.currentRevision,
     fingerprint: hashRestoredState(state),
@@ -74,7 +72,7 @@ export function recordJoinAfterRestore(records: LocalRecords, log: Logger): void
 /** Returns the checksum of the restored state, or undefined if the member was not restored. */
 export function readRestoredChecksum(records: LocalRecords): ChecksumSample | undefined {
   const stored = records.read(Records.restored);
-  if (stored?.format !== CHECKSUM_FORMAT) return undefined;
+  if (stored?.format !== HASH_FORMAT) return undefined;
   const { index, revision, fingerprint } = stored;
   return { index, revision, fingerprint };
 }

@@ -16,6 +16,7 @@ export interface ClusterObservation {
   /** 0 if the reporter has no leader. */
   readonly leaderId: bigint;
   readonly unixMs: number;
+  /** 0 if the reporter runs etcd. */
   readonly uptimeMs: number;
   /** The members, without their `status`, which `evaluateCluster` computes. */
   readonly members: readonly MemberHealth[];

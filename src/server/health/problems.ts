@@ -271,7 +271,9 @@ function unreachableProblem(cluster: Cluster, member: MemberHealth): KnownProble
   const problem = newProblem("member-unreachable", {
     memberId: id,
     summary: `${name} is unreachable`,
-    details: [`Error seen by ${reporter}: ${probeError || "no response"} (${contact}).`],
+    details: [
+      `Error seen by ${reporter}: ${probeError || "no response"}${uptimeMs > 0 ? ` (${contact})` : ""}.`,
+    ],
   });
   if (hasProbeError(member, "wrong-cluster")) {
     problem.summary = `${name}'s peer URL is served by a different cluster`;
@@ -498,7 +500,7 @@ function noSpaceProblems({ members, alarms, space }: Cluster): KnownProblem[] {
     details: [`${listOf(raisedBy)} raised the NOSPACE alarm.`],
     checks: ["etcdctl du", "etcdctl top"],
   });
-  if (space === undefined) return [problem];
+  if (space === undefined) return [{ ...problem, fixes: ["etcdctl reclaim"] }];
   const { liveBytes, quotaBytes, largestPrefixes, reclaimsAutomatically } = space;
   const live = `Live data takes ${usageText({ used: liveBytes, limit: quotaBytes, unit: "bytes" })}`;
   if (liveBytes < DISARM_WATERMARK * quotaBytes) {

@@ -195,7 +195,10 @@ test("a caught-up peer is reported as behind or ahead if its revision differs", 
   assert.deepEqual([...collect(fixture)!.keys()], [LOCAL, TWO]);
   fixture.lagging.clear();
   fixture.peers.set("http://2", { ...fixture.localHash(), revision: 3 });
-  assert.deepEqual([collect(fixture)!.get(TWO), collect(fixture)!.get(THREE)], ["ahead", "behind"]);
+  assert.deepEqual(
+    [collect(fixture)!.get(TWO), collect(fixture)!.get(THREE)],
+    ["ahead (12)", "behind (13)"],
+  );
 });
 
 test("after a compaction to revision 0, hashes are still requested for an explicit revision", () => {

@@ -18,6 +18,7 @@ import { type Call, wellFormed } from "./requests.ts";
 import { describeCall, hex } from "./responses.ts";
 
 const CALLS = 1500;
+const CALL = { timeoutMs: 15_000 };
 const FLAGS = ["--bcrypt-cost=4", "--unsafe-no-fsync"];
 const root = temporaryDirectory("older-apply");
 
@@ -38,9 +39,9 @@ function isUncheckedByEtcd({ path }: Call, ourResponse: string): boolean {
 }
 
 async function stateOf({ kv, auth, lease }: Client): Promise<unknown> {
-  const { header, kvs } = await kv.range({ key: Buffer.of(0), rangeEnd: Buffer.of(0) });
-  const { authRevision } = await auth.authStatus();
-  const leases = (await lease.leaseLeases()).leases.map(({ id }) => id).sort();
+  const { header, kvs } = await kv.range({ key: Buffer.of(0), rangeEnd: Buffer.of(0) }, CALL);
+  const { authRevision } = await auth.authStatus(CALL);
+  const leases = (await lease.leaseLeases(CALL)).leases.map(({ id }) => id).sort();
   return { revision: header!.revision, kvs, authRevision, leases };
 }
 
@@ -65,11 +66,12 @@ for (const version of variants([...ETCD_35, "3.6.0"] as const, 1)) {
         for (const [at, { engine }] of clients.get(user)!.entries()) {
           const response = await describeCall(engine, call);
           const what = `${user} on m${at + 1}: ${call.path} ${hex(call.message)}: ${response}`;
-          assert.ok(
-            members.every(({ isRunning }) => isRunning),
-            `crash after ${what}`,
+          const [ours, theirs] = await Promise.all(clients.get("root")!.map(stateOf)).catch(
+            (error) =>
+              assert.fail(
+                `${error.message} after ${what}\n${members.map(({ log }) => log.slice(-3000)).join("\n")}`,
+              ),
           );
-          const [ours, theirs] = await Promise.all(clients.get("root")!.map(stateOf));
           assert.deepEqual(ours, theirs, what);
           if (isUncheckedByEtcd(call, response)) break;
         }

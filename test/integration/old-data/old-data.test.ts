@@ -39,7 +39,8 @@ test("a member starts on the data directory of a killed etcd 3.5", async (t) => 
     assert.ok(lease.ttl > 0);
     const { header } = await client.kv.put({ key: bytes(`new ${start}`), value: bytes("1") });
     assert.equal(header!.revision, LAST_REVISION + start);
-    assert.equal((await client.maintenance.status()).storageVersion, "3.7.0");
+    // The data stays at version 3.5, which has no storage version.
+    assert.equal((await client.maintenance.status()).storageVersion, "");
   }
 });
 

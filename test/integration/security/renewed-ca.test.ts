@@ -22,7 +22,11 @@ const newCa = (flags = "") => openssl(`req -x509 -key ca.key -subj /CN=ca -out c
 
 for (const [what, caFlags, keyId] of [
   ["serial number", "", "keyid,issuer:always"],
-  ["key ID", "-addext subjectKeyIdentifier=0123 -addext authorityKeyIdentifier=none", "keyid"],
+  [
+    "key ID",
+    "-addext subjectKeyIdentifier=0123456789abcdef -config /dev/null -addext basicConstraints=CA:TRUE",
+    "keyid",
+  ],
 ] as const) {
   test(`a reload survives a new ${what}, but not a new key`, async () => {
     for (const name of ["ca", "leaf"]) newKey(name);

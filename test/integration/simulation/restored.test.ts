@@ -224,7 +224,7 @@ test("a member of another cluster at a failed member's address raises no alarm",
   assert.deepEqual(corruptMembers(cluster), []);
 });
 
-test("with an etcd member as the tiebreaker, Quorate is repaired and a diverged etcd is reported", () => {
+test("while a member runs etcd, a divergence is reported and every copy is kept", () => {
   for (const isLeaderEtcd of [false, true]) {
     for (const etcdDiverges of [false, true]) {
       const cluster = withOneKey(4);
@@ -233,15 +233,14 @@ test("with an etcd member as the tiebreaker, Quorate is repaired and a diverged 
       if (isLeaderEtcd) moveLeader(cluster, etcd);
       cluster.world.runFor(60_000);
       assert.deepEqual(corruptMembers(cluster), [], "false alarm");
-      diverge(
-        cluster,
-        etcdDiverges ? etcd : cluster.running.findLast((member) => member !== etcd)!,
-      );
+      const diverged = etcdDiverges ? etcd : cluster.running.findLast((member) => member !== etcd)!;
+      diverge(cluster, diverged);
       cluster.world.runFor(60_000);
       assert.deepEqual(corruptMembers(cluster), []);
       for (const member of cluster.running.filter((peer) => peer !== etcd)) {
-        assert.equal(member.consistency.hasDiverged(etcd.id), etcdDiverges);
-        assert.equal(cluster.read(member, "a"), "1");
+        assert.ok(member.consistency.hasDiverged(diverged.id));
+        assert.ok(!member.consistency.mayHaveDiverged, "it would withhold snapshots");
+        assert.equal(cluster.read(member, "a") === "1", member !== diverged);
       }
     }
   }

@@ -4,7 +4,6 @@ import { randomBytes } from "node:crypto";
 import { maxOf } from "../../../base/lists.ts";
 import { bytesOf } from "../../../cli/byte-text.ts";
 import type { CommandBody } from "../../../cli/command.ts";
-import { fetchText } from "../../../cli/fetch-text.ts";
 import type { Flag, FlagSet } from "../../../cli/flag-set.ts";
 import { quote } from "../../../cli/go-text.ts";
 import type { CallEngine } from "../../../client/rpc/call-engine.ts";
@@ -15,6 +14,7 @@ import { Kv } from "../../../client/rpc/kv.ts";
 import { Exit, ExitCode } from "../../common/exit.ts";
 import { ProgressLine } from "../../common/progress-line.ts";
 import type { CtlSession } from "../session/ctl-session.ts";
+import { fetchMetrics, metricValue } from "./admin/etcd-facts.ts";
 
 interface Workload {
   readonly writesPerSecond: number;
@@ -145,11 +145,8 @@ async function residentBytes(
   endpoint: string,
   when: "before" | "after",
 ): Promise<number> {
-  const { tls } = await session.config();
-  const text = await fetchText(endpoint, "/metrics", tls);
-  const line = text?.split("\n").find((item) => item.startsWith(`${MEMORY_METRIC} `));
-  const value = Number(line?.slice(MEMORY_METRIC.length + 1));
-  if (Number.isFinite(value) && value > 0) return value;
+  const value = metricValue(await fetchMetrics(session, endpoint), MEMORY_METRIC) ?? 0;
+  if (value > 0) return value;
   session.print(`FAIL: Could not read ${MEMORY_METRIC} ${when} the put operations.\n`);
   throw new Exit(ExitCode.Error);
 }

@@ -289,7 +289,7 @@ test("top shows the changes between two samples", async () => {
   assert.match(out, /polled-lock/);
 });
 
-test("against an etcd server, every command reports that it requires Quorate", async () => {
+test("against a server without any known method, every command reports that it requires Quorate", async () => {
   for (const command of READ_COMMANDS) {
     const ran = await run(command.split(" "), byMethod({}));
     assert.equal(ran.code, 4, command);

@@ -12,7 +12,7 @@ import {
 import { badArguments } from "../../../common/exit.ts";
 import { messageView, tableView, type View } from "../../../common/printers.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
-import { queryWithFailover } from "./endpoints.ts";
+import { isOnlyEtcd, queryWithFailover } from "./endpoints.ts";
 import { keyText } from "./maintenance.ts";
 
 const HEADERS = [
@@ -130,7 +130,9 @@ all keys.
 By default, the command shows two levels of the tree. If all keys under a prefix share a longer
 prefix, only the longer prefix gets a line. JSON and protobuf output include all levels. Sizes
 exclude page overhead. After the tree, the command lists any causes of database growth that the
-member has detected, such as a key that is rewritten very often.`,
+member has detected, such as a key that is rewritten very often.
+
+With etcd, it downloads a snapshot into $TMPDIR, which requires the root role.`,
   prepare(flags) {
     const depth = flags.unsigned("depth", DEFAULT_DEPTH, "number of levels to show; 0 shows all");
     return async (session, args) => {
@@ -143,7 +145,11 @@ member has detected, such as a key that is rewritten very often.`,
       };
       const response = await queryWithFailover(session, (admin) =>
         admin.usage(request, session.callOptions),
-      );
+      ).catch(async (error: unknown) => {
+        if (!isOnlyEtcd(error)) throw error;
+        const { EtcdSnapshot } = await import("./etcd-snapshot.ts");
+        return (await EtcdSnapshot.download(session)).usage(request);
+      });
       session.show(usageView(response, depth.changed ? undefined : Number(DEFAULT_DEPTH)));
     };
   },

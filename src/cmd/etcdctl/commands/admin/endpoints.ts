@@ -75,6 +75,11 @@ export function codeOf(error: unknown): Code | undefined {
   return cause instanceof RpcError ? cause.code : undefined;
 }
 
+/** Reports whether a query of several endpoints failed because those that responded run etcd. */
+export function isOnlyEtcd(error: unknown): boolean {
+  return error instanceof Exit && error.code === ExitCode.BadFeature;
+}
+
 /** Returns a client for each of --endpoints. */
 export async function endpointClients(session: CtlSession): Promise<EndpointClient[]> {
   const { endpoints } = await session.config();
@@ -207,7 +212,7 @@ function combinedError(errors: ReadonlyMap<EndpointClient, unknown>): unknown {
   );
   if (rejection !== undefined) return rejection;
   const reasons = [...errors].map(([{ endpoint }, error]) => `${endpoint}: ${failureText(error)}`);
-  return [...errors.values()].every((error) => codeOf(error) === Code.Unimplemented)
+  return [...errors.values()].some((error) => codeOf(error) === Code.Unimplemented)
     ? new Exit(
         ExitCode.BadFeature,
         `this command requires a Quorate server (${reasons.join("; ")})`,

@@ -30,7 +30,7 @@ import {
   type View,
 } from "../../../common/printers.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
-import { codeOf, endpointClients, queryAny } from "./endpoints.ts";
+import { codeOf, endpointClients, isOnlyEtcd, queryAny } from "./endpoints.ts";
 import { keyText } from "./maintenance.ts";
 import { showPrefixHistory } from "./prefix-history.ts";
 import { approximateTimeText } from "./time-text.ts";
@@ -40,6 +40,12 @@ const DEFAULT_LIMIT = 100n;
 const MAX_SHOWN_BYTES = 60;
 /** A member ignores a progress request until the watcher has caught up, so it is repeated. */
 const PROGRESS_INTERVAL_MS = 50;
+const UNUSABLE_CODES: readonly (Code | undefined)[] = [
+  Code.Unimplemented,
+  Code.Unavailable,
+  Code.DeadlineExceeded,
+  undefined,
+];
 
 interface History {
   /** The revision up to which the history is listed. */
@@ -58,14 +64,15 @@ export const historyCommand: CommandBody<CtlSession> = {
 shortens values. To see them in full, use "-w json", or "get --rev".
 
 With --prefix, it lists up to 1,000 revisions that changed any key under the prefix, with their numbers
-of puts and deletes, and prints the command that reverts them. This needs a Quorate server.
+of puts and deletes, and prints the command that reverts them.
 
 Revisions have no timestamps. TIME comes from samples that a Quorate member has taken since it
 started: one every 10 seconds for the last hour, and one every 5 minutes for the last day. With
 etcd, it is unknown. To find out who made a change, search the audit log for its revision.
 
 The search for one key's deletions reads the member's whole history, so a large database may need a
-longer --command-timeout.`,
+longer --command-timeout. With etcd, that search and --prefix download a snapshot into $TMPDIR, which
+requires the root role.`,
   prepare(flags) {
     const limit = flags.integer("limit", DEFAULT_LIMIT, "maximum number of changes; 0 lists all");
     const rev = flags.integer("rev", 0n, "list the changes up to this revision");
@@ -100,8 +107,19 @@ async function readHistory(
   key: Uint8Array,
   { upTo, limit }: { readonly upTo: number; readonly limit: number },
 ): Promise<History> {
+  // A watch from an old revision is safe only on a Quorate member.
+  const quorate = await Promise.any(
+    (await endpointClients(session)).map(async (client) => {
+      await client
+        .call((admin) => admin.changes({ key, limit: 1 }, session.callOptions))
+        .catch((error: unknown) => {
+          if (UNUSABLE_CODES.includes(codeOf(error))) throw error;
+        });
+      return { endpoints: [client.endpoint] };
+    }),
+  ).catch(() => undefined);
   // Reaching the compaction revision is expected, so the failed read is not logged.
-  const config = { ...(await session.config()), onFailure() {} };
+  const config = { ...(await session.config()), ...quorate, onFailure() {} };
   const engine = await session.openClient(config, "etcd-client");
   const kv = new Kv(engine);
   const read = (revision: number) => kv.range({ key, revision }, session.callOptions);
@@ -109,12 +127,16 @@ async function readHistory(
   const store = {
     read: async (at: number) => (await read(at)).kvs[0],
     modRevisionOf: ({ modRevision }: KeyValue) => modRevision,
-    replay: deletionReplay(session, engine, { key, endRevision: revision }),
+    replay: deletionReplay(session, engine, { key, endRevision: quorate ? revision : Infinity }),
   };
   const events: HistoryEvent<KeyValue>[] = [];
   for await (const step of walkHistory(store, revision)) {
     if (step.kind === "end") return { revision, events, compactRevision: step.compactRevision };
-    if (step.kind === "replay") continue;
+    if (step.kind === "replay") {
+      // So far, the watch was needed only for the compaction revision, which etcd sends at no cost.
+      if (quorate === undefined) store.replay = await snapshotReplay(session, key);
+      continue;
+    }
     if (limit > 0 && events.length === limit) break;
     events.push(step);
   }
@@ -146,6 +168,22 @@ function deletionReplay(
   };
 }
 
+async function snapshotReplay(session: CtlSession, key: Uint8Array): Promise<Replay> {
+  const snapshot = await (await import("./etcd-snapshot.ts")).EtcdSnapshot.download(session);
+  const list = (revision: number) => snapshot.changes({ key, revision, deletesOnly: true });
+  const pages = [list(/* revision */ 0)];
+  while (pages.at(-1)!.more) pages.push(list(pages.at(-1)!.changes.at(-1)!.revision - 1));
+  const deletions = pages
+    .flatMap(({ changes }) => changes.map(({ revision }) => ({ key: latin1(key), revision })))
+    .reverse();
+  const { compactRevision } = pages[0]!;
+  return async function* (startRevision) {
+    yield startRevision < compactRevision
+      ? { compactRevision, deletions: [] }
+      : { compactRevision: 0, deletions };
+  };
+}
+
 /** Never fails, because the history is useful without times. */
 async function findTimes(session: CtlSession, { events }: History): Promise<Times> {
   const times = new Map<number, RevisionAtResponse>();
@@ -164,8 +202,7 @@ async function findTimes(session: CtlSession, { events }: History): Promise<Time
       if (revision <= samples.nextRevision) times.set(revision, samples);
     }
   } catch (error) {
-    const isEtcd = error instanceof Exit && error.code === ExitCode.BadFeature;
-    if (!isEtcd && codeOf(error) !== Code.NotFound) {
+    if (!isOnlyEtcd(error) && codeOf(error) !== Code.NotFound) {
       session.console.err(`warning: failed to get the times: ${printable(errorText(error))}\n`);
     }
   }

@@ -129,7 +129,13 @@ async function check(
 function probe(session: CtlSession, url: string, clusterId: bigint): Promise<Witness | string> {
   const startMs = session.deps.nowMs();
   return EndpointClient.once(session, url, async (admin, connection) => {
-    const { header, alarms } = await new Maintenance(connection).alarm({}, session.callOptions);
+    const maintenance = new Maintenance(connection);
+    const listing = await maintenance.alarm({}, session.callOptions);
+    const { alarms } = listing;
+    // etcd 3.4 leaves the IDs out of that response.
+    const { header } = listing.header?.clusterId
+      ? listing
+      : await maintenance.status(session.callOptions);
     if (header?.clusterId !== clusterId) return "another cluster is at its client URL";
     if (alarms.some(({ alarm }) => alarm === AlarmType.CORRUPT)) return "CORRUPT alarm";
     await session.deps.sleep(RECHECK_AFTER_MS);

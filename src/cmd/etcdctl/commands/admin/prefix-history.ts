@@ -5,14 +5,15 @@ import { bytesOf } from "../../../../cli/byte-text.ts";
 import { historyEndText, revertCommandText } from "../../../../client/history.ts";
 import { prefixEnd } from "../../../../client/rpc/key-range.ts";
 import {
-  type ChangesRequestInit,
+  type ChangesRequest,
   type ChangesResponse,
   ChangesResponse_DESCRIPTOR,
   type RevisionChanges,
 } from "../../../../wire/generated/messages/quorate.ts";
 import { messageView, tableView } from "../../../common/printers.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
-import { queryWithFailover } from "./endpoints.ts";
+import { isOnlyEtcd, queryWithFailover } from "./endpoints.ts";
+import type { EtcdSnapshot } from "./etcd-snapshot.ts";
 import { keyText } from "./maintenance.ts";
 import { approximateTimeText } from "./time-text.ts";
 
@@ -36,10 +37,18 @@ export async function showPrefixHistory(
   { upTo, limit, deletesOnly }: Options,
 ): Promise<void> {
   const range = { key: bytesOf(prefix || "\0"), rangeEnd: prefixEnd(bytesOf(prefix)) };
-  const list = (request: ChangesRequestInit): Promise<ChangesResponse> =>
-    queryWithFailover(session, (admin) =>
-      admin.changes({ ...range, ...request }, session.callOptions),
-    );
+  let snapshot: EtcdSnapshot | undefined;
+  const list = async (request: Partial<ChangesRequest>): Promise<ChangesResponse> => {
+    try {
+      return await queryWithFailover(session, (admin) =>
+        admin.changes({ ...range, ...request }, session.callOptions),
+      );
+    } catch (error) {
+      if (!isOnlyEtcd(error)) throw error;
+      snapshot ??= await (await import("./etcd-snapshot.ts")).EtcdSnapshot.download(session);
+      return snapshot.changes({ ...range, ...request });
+    }
+  };
   const response = await list({ revision: upTo, limit, deletesOnly });
   const hints = await revertHints(prefix, response, (revision) =>
     list({ revision, deletesOnly: true }),

@@ -29,6 +29,7 @@ import { confirm } from "../../../common/confirm.ts";
 import { badArguments, Exit, ExitCode } from "../../../common/exit.ts";
 import { alignedTable, render } from "../../../common/printers.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
+import { quotaOf } from "./etcd-facts.ts";
 
 /**
  * If the database still exceeds 90% of the quota, the alarm is left active, because it would be
@@ -54,6 +55,8 @@ interface MemberInfo {
   readonly endpoint: string;
   readonly role: "leader" | "follower" | "learner";
   readonly maintenance: Maintenance;
+  /** 0 if it is unknown or off. */
+  readonly quotaBytes: number;
   /** Refreshed after the member is defragmented. */
   status: StatusResponse;
 }
@@ -136,8 +139,9 @@ class Reclaim {
       try {
         const maintenance = new Maintenance(await session.clientFor(endpoint));
         const status = await maintenance.status(session.callOptions);
+        const quotaBytes = await quotaOf(session, endpoint, status);
         const role = isLearner ? "learner" : status.leader === id ? "leader" : "follower";
-        infos.push({ name, endpoint, role, maintenance, status });
+        infos.push({ name, endpoint, role, maintenance, quotaBytes, status });
       } catch (error) {
         throw notReady(`failed to get the status of ${name} at ${endpoint}: ${errorText(error)}`);
       }
@@ -222,11 +226,11 @@ class Reclaim {
   }
 
   async #disarm(members: readonly MemberInfo[]): Promise<void> {
-    for (const { name, status } of members) {
-      const { dbSize, dbSizeQuota } = status;
-      if (dbSizeQuota > 0 && dbSize > MAX_QUOTA_RATIO * dbSizeQuota) {
+    for (const { name, quotaBytes, status } of members) {
+      const { dbSize } = status;
+      if (quotaBytes > 0 && dbSize > MAX_QUOTA_RATIO * quotaBytes) {
         throw new Error(
-          `${name} still uses ${humanSize(dbSize)} of its ${humanSize(dbSizeQuota)} quota; ` +
+          `${name} still uses ${humanSize(dbSize)} of its ${humanSize(quotaBytes)} quota; ` +
             'delete keys (see "etcdctl du"), or raise --quota-backend-bytes and restart',
         );
       }
@@ -283,8 +287,8 @@ function defaultSnapshotPath(revision: number): string {
 }
 
 function memberTable(members: readonly MemberInfo[]): string {
-  const rows = members.map(({ name, role, status: { dbSize, dbSizeInUse, dbSizeQuota } }) => {
-    const quota = dbSizeQuota === 0 ? "-" : humanSize(dbSizeQuota);
+  const rows = members.map(({ name, role, quotaBytes, status: { dbSize, dbSizeInUse } }) => {
+    const quota = quotaBytes === 0 ? "-" : humanSize(quotaBytes);
     return [name, role, humanSize(dbSize), humanSize(dbSizeInUse), quota];
   });
   return alignedTable(["NAME", "ROLE", "DB SIZE", "IN USE", "QUOTA"], rows);

@@ -6,9 +6,11 @@
 
 import { existsSync } from "node:fs";
 import { addChecksum, keyChecksum } from "../../../../base/key-checksum.ts";
+import { maxOf } from "../../../../base/lists.ts";
 import { quote } from "../../../../cli/go-text.ts";
 import { clockSkewText, MAX_CLOCK_SKEW_MS, precisionText } from "../../../../client/revert.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
+import { Cluster } from "../../../../client/rpc/generated/cluster.ts";
 import { Kv } from "../../../../client/rpc/kv.ts";
 import { isoTime } from "../../../../io/system-clock.ts";
 import { Errors } from "../../../../wire/errors.ts";
@@ -19,13 +21,21 @@ import type {
   RangeChecksumRequest,
   RevisionAtResponse,
 } from "../../../../wire/generated/messages/quorate.ts";
+import type { RangeResponse } from "../../../../wire/generated/messages/rpc-kv.ts";
 import { memberNameById } from "../../../../wire/health-report.ts";
-import { isError, RpcError } from "../../../../wire/status.ts";
+import { Code, isError, RpcError } from "../../../../wire/status.ts";
 import { confirm } from "../../../common/confirm.ts";
 import { Exit, ExitCode } from "../../../common/exit.ts";
 import { ProgressLine } from "../../../common/progress-line.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
-import { endpointClients, queryAll, queryAny, queryWithFailover } from "./endpoints.ts";
+import {
+  codeOf,
+  endpointClients,
+  isOnlyEtcd,
+  queryAll,
+  queryAny,
+  queryWithFailover,
+} from "./endpoints.ts";
 
 /** The keys to revert (those under one prefix), as the running cluster has them. */
 export interface Keyspace {
@@ -156,11 +166,27 @@ async function verifiedChecksum(session: CtlSession, range: RangeChecksumRequest
     );
     return response.checksum;
   } catch (error) {
-    const isOnlyEtcd = error instanceof Exit && error.code === ExitCode.BadFeature;
-    const checksum = clients.length > 1 ? await agreedChecksum(session, range) : undefined;
+    const members = isOnlyEtcd(error)
+      ? await new Cluster(await session.client()).memberList({}, session.callOptions).then(
+          (list) => list.members,
+          () => [],
+        )
+      : [];
+    const endpoints = [
+      ...clients.map(({ endpoint }) => endpoint),
+      ...members.flatMap(({ clientURLs }) => clientURLs),
+    ];
+    if (members.length === 1) {
+      session.console.err(
+        "warning: a single etcd member cannot check the old keys for corruption\n",
+      );
+      return (await readChecksum(session, endpoints[0]!, range)).checksum;
+    }
+    const checksum =
+      endpoints.length > 1 ? await agreedChecksum(session, range, endpoints) : undefined;
     if (checksum !== undefined) return checksum;
-    const reason = isOnlyEtcd
-      ? "etcd has no checksums, so --endpoints must name a Quorate member or two etcd members"
+    const reason = isOnlyEtcd(error)
+      ? "etcd has no checksums, so two of its members must be reachable"
       : errorText(error);
     throw new Error(`the old keys cannot be verified: ${reason}`);
   }
@@ -173,9 +199,10 @@ async function verifiedChecksum(session: CtlSession, range: RangeChecksumRequest
 async function agreedChecksum(
   session: CtlSession,
   range: RangeChecksumRequest,
+  endpoints: readonly string[],
 ): Promise<number | undefined> {
   let first: MemberChecksum | undefined;
-  for (const endpoint of (await session.config()).endpoints) {
+  for (const endpoint of endpoints) {
     const found = await readChecksum(session, endpoint, range).catch(() => undefined);
     first ??= found;
     // Two endpoints may lead to the same member.
@@ -187,6 +214,35 @@ async function agreedChecksum(
     );
   }
   return undefined;
+}
+
+/** etcd builds a response in memory, so a page should have about this size. */
+const PAGE_BYTES = 4 << 20;
+/** Bounds a page in which the values are much larger than in the previous one. */
+const MAX_PAGE_KEYS = 128;
+
+/** Reads a range at a revision other than 0. It reads pages from etcd before 3.7. */
+export async function* readInChunks(
+  session: CtlSession,
+  kv: Kv,
+  range: RangeChecksumRequest,
+): AsyncGenerator<RangeResponse> {
+  try {
+    return yield* kv.rangeStream(range, session.longRunningOptions);
+  } catch (error) {
+    if (codeOf(error) !== Code.Unimplemented) throw error;
+  }
+  for (let { key } = range, limit = 1; ; ) {
+    const page = await kv.range({ ...range, key, limit }, session.longRunningOptions);
+    yield page;
+    if (!page.more) return;
+    key = Buffer.concat([page.kvs.at(-1)!.key, Buffer.of(0)]);
+    const largestBytes = maxOf(
+      page.kvs.map(({ value }) => value.length),
+      1,
+    );
+    limit = Math.min(2 * limit, MAX_PAGE_KEYS, Math.ceil(PAGE_BYTES / largestBytes));
+  }
 }
 
 interface MemberChecksum {
@@ -203,7 +259,7 @@ async function readChecksum(
   const kv = new Kv(await session.clientFor(endpoint, { onFailure() {} }));
   let memberId: bigint | undefined;
   let checksum = 0;
-  for await (const { header, kvs } of kv.rangeStream(range, session.longRunningOptions)) {
+  for await (const { header, kvs } of readInChunks(session, kv, range)) {
     memberId ??= header?.memberId;
     for (const { key, value, lease } of kvs) {
       checksum = addChecksum(checksum, keyChecksum(key, value, lease));

@@ -36,6 +36,7 @@ import type { CtlSession } from "../../session/ctl-session.ts";
 import {
   type Keyspace,
   type RevertTarget,
+  readInChunks,
   type TargetRequest,
   withTarget,
 } from "./revert-target.ts";
@@ -158,7 +159,7 @@ async function openKeyspace(session: CtlSession, kv: Kv, prefix: Uint8Array): Pr
     baseRevision: (await probe(0)).header!.revision,
     probe,
     async *read(revision) {
-      const chunks = kv.rangeStream({ ...range, revision }, session.longRunningOptions);
+      const chunks = readInChunks(session, kv, { ...range, revision });
       for await (const { kvs } of chunks) yield* kvs;
     },
   };

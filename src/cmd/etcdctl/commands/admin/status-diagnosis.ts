@@ -23,7 +23,7 @@ import { hasCode, newProblem, type Severity } from "../../../../wire/problem-tab
 import type { FailureExplanation } from "./status-tls.ts";
 
 export type EndpointFailure =
-  | { readonly kind: "connection" | "auth" | "unsupported"; readonly message: string }
+  | { readonly kind: "connection" | "auth"; readonly message: string }
   | ({ readonly kind: "tls"; readonly message: string } & FailureExplanation);
 
 export type EndpointResult =
@@ -52,6 +52,9 @@ export function diagnose(results: readonly EndpointResult[]): HealthReport {
     return unknownReport([differentClusters([best, ...unrelated])], endpoints);
 
   const merged = { ...best, endpoints };
+  // The other problems follow from this one, and their advice would mislead.
+  const versions = best.problems.filter((problem) => hasCode(problem, "incompatible-versions"));
+  if (versions.length > 0) return { ...merged, ...summarize({ ...merged, problems: versions }) };
   const duplicates = findDuplicateMembers(results);
   if (duplicates.length > 0) {
     // As in a split brain, the advice for other problems could destroy data.
@@ -99,7 +102,8 @@ function hasQuorum(report: HealthReport): boolean {
 
 /**
  * Scores a report. The score favors a reporter that has a quorum, then a reporter that reaches more
- * members, and then the leader, because the leader knows every member's lag.
+ * members, then one that runs Quorate, and then the leader, because
+ * the leader knows every member's lag.
  *
  * A reporter that has just been cut off still lists a recently slow peer as reachable for a few
  * seconds. A peer therefore does not count if its own report says that the link is down.
@@ -114,7 +118,10 @@ function rank(report: HealthReport, reports: readonly HealthReport[]): number {
     (member) => member.reachable && !cutOffIds.includes(member.id),
   ).length;
   return (
-    (hasQuorum(report) ? 1000 : 0) + 2 * reachable + Number(report.reporterId === report.leaderId)
+    (hasQuorum(report) ? 1000 : 0) +
+    4 * reachable +
+    (report.reporterInstance === "" ? 0 : 2) +
+    Number(report.reporterId === report.leaderId)
   );
 }
 
@@ -431,8 +438,8 @@ function unexplainedFailures(
   const isRedacted = report.members.every(({ peerUrls }) => peerUrls.length === 0);
   const hasUnreachable = report.members.some(({ reachable }) => !reachable);
   return failed.filter(({ endpoint, failure }) => {
-    // A TLS failure is always unexplained. The report already explains "unsupported" (the member
-    // runs etcd) and "auth" (the member is a learner, which cannot authenticate clients).
+    // A TLS failure is always unexplained. The report already explains "auth" (the member is a
+    // learner, which cannot authenticate clients).
     if (failure.kind !== "connection") return failure.kind === "tls";
     if (isRedacted) return !hasUnreachable;
     const member = memberAt(report, endpoint);
@@ -446,7 +453,7 @@ function unexplainedFailures(
 /** Returns one problem per distinct cause, the most specific first. */
 function endpointProblems(failed: readonly FailedEndpoint[], severity: Severity): Problem[] {
   const problems = new Map<string, Problem>();
-  const order = ["tls", "auth", "unsupported", "connection"];
+  const order = ["tls", "auth", "connection"];
   const sorted = failed.toSorted(
     (a, b) => order.indexOf(a.failure.kind) - order.indexOf(b.failure.kind),
   );
@@ -483,11 +490,6 @@ function explain(failure: EndpointFailure): FailureExplanation {
       return {
         summary: "authentication failed",
         advice: "The server is running. Check --user, or the common name in --cert.",
-      };
-    case "unsupported":
-      return {
-        summary: "status requires a Quorate server",
-        advice: 'For etcd, use "etcdctl endpoint health" and "etcdctl endpoint status".',
       };
     case "connection":
       return {

@@ -68,7 +68,7 @@ function memberTable(health: HealthReport): string {
       displayName(member),
       role,
       status,
-      report?.version ?? (etcdVersion === "" ? "-" : `etcd ${etcdVersion}`),
+      report?.version || (etcdVersion === "" ? "-" : `etcd ${etcdVersion}`),
       report !== undefined && isCurrent ? humanSize(report.dbSize) : "-",
       raftLag < 0 ? "-" : String(raftLag),
       ...(hasLearner ? [behindText(health, member)] : []),
@@ -179,7 +179,9 @@ function flowControlLines({ members }: HealthReport): string[] {
 /** Qualifies a HEALTHY status, which says nothing about a disk that has not been written to. */
 function unmeasuredDisksText({ status, members }: HealthReport): string {
   const names = members
-    .filter(({ report }) => report?.walSyncMs.every((latencyMs) => latencyMs === 0))
+    .filter(
+      ({ report }) => report?.version && report.walSyncMs.every((latencyMs) => latencyMs === 0),
+    )
     .map(displayName);
   if (status !== "HEALTHY" || names.length === 0) return "";
   return `latency unknown on ${listOf(names)} (no recent write was measured)`;

@@ -55,7 +55,7 @@ test("JSON has the merged status, the problems and every endpoint's result", asy
   assert.equal(JSON.parse(unknown.out).status, "UNKNOWN");
 });
 
-test("a wrong password or a server that is not Quorate is UNKNOWN, not an outage", async () => {
+test("a wrong password or a server that is not etcd is UNKNOWN, not an outage", async () => {
   for (const words of [["status"], ["status", "--user=ann:wrong"]]) {
     const { code, out } = await run(words, failing(Code.InvalidArgument));
     assert.equal(code, UNKNOWN);
@@ -63,7 +63,7 @@ test("a wrong password or a server that is not Quorate is UNKNOWN, not an outage
   }
   const { code, out } = await run(["status"], failing(Code.Unimplemented));
   assert.equal(code, UNKNOWN);
-  assert.match(out, /^UNKNOWN: status requires a Quorate server\./);
+  assert.match(out, /^UNKNOWN: this client cannot reach any endpoint\./);
 });
 
 test("status does not wait for a login that hangs", async () => {

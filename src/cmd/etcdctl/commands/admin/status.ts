@@ -15,6 +15,7 @@ import { badArguments, Exit } from "../../../common/exit.ts";
 import { messageView } from "../../../common/printers.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
 import { ConnectionError, codeOf, EndpointClient, failureText } from "./endpoints.ts";
+import type { EtcdFacts } from "./etcd-status.ts";
 import {
   diagnose,
   type EndpointFailure,
@@ -34,9 +35,11 @@ const AUTH_CODES: readonly (Code | undefined)[] = [
 /** How long a login may take before the report is also requested without one. */
 const LOGIN_HEDGE_MS = 1000;
 
-async function query(session: CtlSession, endpoint: string): Promise<EndpointResult> {
+type Response = EndpointResult | EtcdFacts;
+
+async function query(session: CtlSession, endpoint: string): Promise<Response> {
   try {
-    return { endpoint, report: await requestReport(session, endpoint) };
+    return await requestReport(session, endpoint);
   } catch (error) {
     return { endpoint, failure: await classify(session, endpoint, error) };
   }
@@ -46,13 +49,20 @@ async function query(session: CtlSession, endpoint: string): Promise<EndpointRes
  * Logging in requires a leader and a working disk. A member that lacks either serves its report to
  * unauthenticated clients, so this falls back on an empty username if the login is slow or fails.
  */
-async function requestReport(session: CtlSession, endpoint: string): Promise<HealthReport> {
-  const request = (login: { readonly username?: string }): Promise<HealthReport> =>
+async function requestReport(session: CtlSession, endpoint: string): Promise<Response> {
+  const request = (login: { readonly username?: string }): Promise<Response> =>
     new EndpointClient(session, endpoint, {
       ...login,
       // Without this PING payload, a member that is waiting for a quorum makes gRPC clients wait.
       initialPing: Buffer.from(STATUS_PING_PAYLOAD),
-    }).call((admin) => admin.status(session.callOptions));
+    }).call(async (admin, connection) => {
+      try {
+        return { endpoint, report: await admin.status(session.callOptions) };
+      } catch (error) {
+        if (codeOf(error) !== Code.Unimplemented) throw error;
+        return (await import("./etcd-status.ts")).readEtcdFacts(session, endpoint, connection);
+      }
+    });
   const { username = "" } = await session.config();
   if (username === "") return request({});
   const withLogin = request({}).catch((error: unknown) => {
@@ -75,7 +85,6 @@ async function classify(
 ): Promise<EndpointFailure> {
   const code = codeOf(error);
   const message = code === Code.DeadlineExceeded ? "timed out" : failureText(error);
-  if (code === Code.Unimplemented) return { kind: "unsupported", message };
   if (AUTH_CODES.includes(code)) return { kind: "auth", message };
   // These errors occur after the TCP connection is established, so TLS may be the cause.
   if (error instanceof ConnectionError && /tls: |server preface|handshake/.test(message)) {
@@ -89,23 +98,37 @@ async function classify(
 }
 
 /** Returns a client URL for each member that has not been queried yet. */
-function remainingEndpoints(results: readonly EndpointResult[]): string[] {
-  const reports = results.flatMap(({ report }) => report ?? []);
-  const urls = reports
-    .flatMap(({ members }) => members)
-    .filter(({ id }) => !reports.some(({ reporterId }) => reporterId === id))
+function remainingEndpoints(responses: readonly Response[]): string[] {
+  const ids = responses.map((item) =>
+    "own" in item ? item.status.header?.memberId : item.report?.reporterId,
+  );
+  const urls = responses
+    .flatMap((item) =>
+      "own" in item
+        ? item.members.map(({ id, clientURLs }) => ({ id, clientUrls: clientURLs }))
+        : (item.report?.members ?? []),
+    )
+    .filter(({ id }) => !ids.includes(id))
     .filter(({ clientUrls }) =>
-      clientUrls.every((url) => !results.some(({ endpoint }) => isSameEndpoint(endpoint, url))),
+      clientUrls.every((url) => !responses.some(({ endpoint }) => isSameEndpoint(endpoint, url))),
     )
     .flatMap(({ clientUrls }) => clientUrls[0] ?? []);
   return [...new Set(urls)];
 }
 
-async function checkCluster(session: CtlSession, discover: boolean): Promise<HealthReport> {
-  const queryAll = (endpoints: readonly string[]): Promise<EndpointResult[]> =>
+/** With `discover`, or if a member runs etcd, also queries the members outside --endpoints. */
+export async function checkCluster(session: CtlSession, discover: boolean): Promise<HealthReport> {
+  const queryAll = (endpoints: readonly string[]): Promise<Response[]> =>
     Promise.all(endpoints.map((endpoint) => query(session, endpoint)));
-  const results = await queryAll((await session.config()).endpoints);
-  return diagnose([...results, ...(discover ? await queryAll(remainingEndpoints(results)) : [])]);
+  const given = await queryAll((await session.config()).endpoints);
+  const hasEtcd = given.some(
+    (item) => "own" in item || item.report?.members.some(({ status }) => status === "reachable"),
+  );
+  const all = [...given, ...(discover || hasEtcd ? await queryAll(remainingEndpoints(given)) : [])];
+  const etcd = all.filter((item) => "own" in item);
+  const others = all.filter((item): item is EndpointResult => !("own" in item));
+  if (etcd.length === 0) return diagnose(others);
+  return diagnose((await import("./etcd-status.ts")).addEtcdReports(etcd, others));
 }
 
 /** Outlasts the time for which a member caches the results of probing its peers. */
@@ -118,6 +141,8 @@ works even if the cluster has lost quorum.
 
 A single member's report cannot distinguish a network partition from failed peers, or reveal a split
 brain. Pass all members in --endpoints, or use --cluster.
+
+It also works with etcd 3.4 and later. It then queries all members, and says what it could not check.
 
 TIME UNTIL FULL is projected from recent growth. A "-" means that the resource is not projected to
 run out within a year.

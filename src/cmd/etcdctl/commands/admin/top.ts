@@ -34,8 +34,10 @@ import {
   type EndpointClient,
   endpointClients,
   failureText,
+  isOnlyEtcd,
   queryAny,
 } from "./endpoints.ts";
+import { watchWrites } from "./etcd-top.ts";
 import { keyText, rateText } from "./maintenance.ts";
 
 /** These bound how long a frozen member delays each sample. */
@@ -43,7 +45,7 @@ const DIRECT_WAIT_MS = 250;
 const RELAY_TIMEOUT_MS = 1500;
 const MAX_ROWS = 12;
 const MAX_CLIENT_ROWS = 20;
-const PREFIX_HEADERS = ["revisions/s", "written/s", "live", "history", "keys", "prefix"];
+const RATE_HEADERS = ["revisions/s", "written/s"];
 const CLIENT_HEADERS = [
   ...["writes/s", "written/s", "rejected/s", "reads/s", "read/s", "conns", "watches", "watch lag"],
   // These columns have the names that `etcdctl throttle` uses to select clients.
@@ -61,6 +63,8 @@ interface Sample {
   /** Why the other members are missing. */
   readonly errors: readonly string[];
 }
+
+type Counts = Omit<Sample, "source">;
 
 async function sample(
   session: CtlSession,
@@ -152,7 +156,7 @@ const OTHER_CLIENTS: ClientSelector = {
 };
 
 /** Returns the first key of each client's latest slow or large read between the samples. */
-function expensiveRanges(before: Sample, after: Sample): Map<string, string> {
+function expensiveRanges(before: Counts, after: Counts): Map<string, string> {
   const ranges = new Map<string, string>();
   for (const [id, { costlyRequests }] of after.members) {
     const earlier = before.members.get(id)?.costlyRequests ?? costlyRequests;
@@ -194,7 +198,8 @@ function findingJson({ subject, ...finding }: Finding): object {
   return { ...finding, subject: keyText(subject) };
 }
 
-function frameView(before: Sample, after: Sample): View {
+/** `watchedKeys` means that the counts come from a watch, which shows no sizes and no clients. */
+function frameView(before: Counts, after: Counts, watchedKeys?: PrefixUsage[]): View {
   const { usage } = after;
   const seconds = Math.max(1, usage.uptimeMs - before.usage.uptimeMs) / 1000;
   const revisions =
@@ -209,12 +214,14 @@ function frameView(before: Sample, after: Sample): View {
   ).map((row) => ({ ...row, expensiveRange: ranges.get(clientKey(row.client)) ?? "" }));
   const shown = mostActive(clients, MAX_CLIENT_ROWS);
   const hiddenCount = clients.filter(isActive).length - shown.length;
-  const prefixRows = prefixes.map(({ row, revisions, bytes }) => [
+  const keys =
+    watchedKeys && prefixRates(before.usage, { ...usage, prefixes: watchedKeys }, seconds);
+  const cells = ({ row, revisions, bytes }: (typeof prefixes)[number]): string[] => [
     rateText(revisions),
-    ...[bytes, row.liveBytes, row.historyBytes].map(humanSize),
-    String(row.keys),
+    humanSize(bytes),
+    ...(keys ? [] : [humanSize(row.liveBytes), humanSize(row.historyBytes), String(row.keys)]),
     row.prefix.length === 0 ? "(no prefix)" : keyText(row.prefix),
-  ]);
+  ];
   const json = {
     revisions_per_second: revisions,
     db_size: usage.dbSize,
@@ -224,9 +231,12 @@ function frameView(before: Sample, after: Sample): View {
       prefix: keyText(row.prefix),
       revisions_per_second: revisions,
       bytes_per_second: bytes,
-      live_bytes: row.liveBytes,
-      history_bytes: row.historyBytes,
-      keys: row.keys,
+      ...(!keys && { live_bytes: row.liveBytes, history_bytes: row.historyBytes, keys: row.keys }),
+    })),
+    keys: keys?.map(({ row, revisions, bytes }) => ({
+      key: keyText(row.prefix),
+      revisions_per_second: revisions,
+      bytes_per_second: bytes,
     })),
     clients: clients.map(clientJson),
     errors: after.errors,
@@ -236,9 +246,17 @@ function frameView(before: Sample, after: Sample): View {
     json: () => [`${JSON.stringify(json)}\n`],
     ...tableView((table) => [
       `${rateText(revisions)} revisions/s. ${dbSizeText(usage)}.\n\n`,
-      table(PREFIX_HEADERS, prefixRows),
+      table(
+        [...RATE_HEADERS, ...(keys ? [] : ["live", "history", "keys"]), "prefix"],
+        prefixes.map(cells),
+      ),
       "\n",
-      table(CLIENT_HEADERS, shown.map(clientCells)),
+      keys
+        ? table([...RATE_HEADERS, "key"], keys.map(cells))
+        : table(CLIENT_HEADERS, shown.map(clientCells)),
+      keys
+        ? '\netcd does not report its clients or rejected writes. For sizes, use "etcdctl du".\n'
+        : "",
       hiddenCount > 0 ? `To list ${countOf(hiddenCount, "more client")}, use -w json.\n` : "",
       ...after.errors.map((error) => `Some clients are missing: ${printable(error)}\n`),
       ...usage.findings.map(findingText),
@@ -259,6 +277,8 @@ refresh is one line, which also has totals and clients that have left.
                    the revisions that have not been queued yet. Events that the client's library has
                    buffered count as read, and etcd's Go client buffers without limit.
   EXPENSIVE RANGE  the first key of the client's most recent slow or large range request
+
+With etcd, it watches the prefix, and shows the most written keys instead of the clients.
 
 To slow down a client, see "etcdctl throttle --help".`,
   prepare(flags) {
@@ -283,15 +303,36 @@ To slow down a client, see "etcdctl throttle --help".`,
         // Try the previous sample's member first, because rates need two samples from one member.
         return sample(session, [...new Set([source, ...endpoints])], prefix);
       };
-      let before = await Promise.race([sample(session, endpoints, prefix), interrupted]);
+      const show = (frame: View): void => {
+        if (isTerminal && session.style().format !== "json") session.print(CLEAR_SCREEN);
+        session.show(frame);
+        remaining--;
+      };
+      const watchEtcd = async (error: unknown): Promise<undefined> => {
+        if (!isOnlyEtcd(error)) throw error;
+        const countsOf = (usage: UsageResponse): Counts => ({
+          usage,
+          members: new Map(),
+          errors: [],
+        });
+        while (remaining > 0) {
+          const watched = await watchWrites(session, endpoints, {
+            prefix,
+            durationMs: interval.value / 1e6,
+          });
+          show(frameView(countsOf(watched.before), countsOf(watched.after), watched.keys));
+        }
+      };
+      let before = await Promise.race([
+        sample(session, endpoints, prefix).catch(watchEtcd),
+        interrupted,
+      ]);
       while (before !== undefined && remaining > 0) {
         const after: Sample | undefined = await Promise.race([next(before.source), interrupted]);
         // If a different member responded, or the member restarted, the counters of the two samples
         // are unrelated, so `after` serves only as the new baseline.
         if (after?.source === before.source && after.usage.uptimeMs >= before.usage.uptimeMs) {
-          if (isTerminal && session.style().format !== "json") session.print(CLEAR_SCREEN);
-          session.show(frameView(before, after));
-          remaining--;
+          show(frameView(before, after));
         }
         before = after;
       }

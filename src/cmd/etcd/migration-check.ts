@@ -1,0 +1,231 @@
+// The part of `etcd validate --migration` that examines the running cluster, as a client. It
+// approves only if every member is working, and all voters were compared and are equal.
+
+import { setTimeout as sleep } from "node:timers/promises";
+import { listOf } from "../../base/english.ts";
+import { maxOf } from "../../base/lists.ts";
+import type { CallEngine } from "../../client/rpc/call-engine.ts";
+import { type ClientOptions, dial } from "../../client/rpc/dial.ts";
+import { errorText } from "../../client/rpc/error-text.ts";
+import { Auth } from "../../client/rpc/generated/auth.ts";
+import { Maintenance } from "../../client/rpc/generated/maintenance.ts";
+import { Kv } from "../../client/rpc/kv.ts";
+import { Lease } from "../../client/rpc/lease.ts";
+import type { EtcdConfig } from "../../config/flags.ts";
+import { urlTexts } from "../../config/urls.ts";
+import type { Findings } from "../../daemon/validate.ts";
+import { monotonicMs } from "../../io/system-clock.ts";
+import { needsFullStop } from "../../server/cluster/version-monitor.ts";
+import { groupBy } from "../../server/health/observation.ts";
+import { Errors } from "../../wire/errors.ts";
+import type { HealthReport } from "../../wire/generated/messages/quorate.ts";
+import { displayName, isWorking, runsEtcd } from "../../wire/health-report.ts";
+import { hasCode } from "../../wire/problem-table.ts";
+import { Code, isError } from "../../wire/status.ts";
+import { processConsole } from "../common/console.ts";
+import { codeOf } from "../etcdctl/commands/admin/endpoints.ts";
+import { fetchMetrics, metricValue } from "../etcdctl/commands/admin/etcd-facts.ts";
+import { checkCluster } from "../etcdctl/commands/admin/status.ts";
+import { CtlSession } from "../etcdctl/session/ctl-session.ts";
+import { defineGlobals } from "../etcdctl/session/globals.ts";
+
+/** A comparison is repeated if a write may have come between two members' responses. */
+const COMPARISON_ATTEMPTS = 8;
+
+interface Voter {
+  readonly name: string;
+  readonly endpoint: string;
+  readonly connection: CallEngine;
+}
+
+/** Returns a part of a member's state as text, which is equal if the state is. */
+type StateReader = (voter: Voter) => Promise<string>;
+
+export async function checkMigration(config: EtcdConfig, findings: Findings): Promise<string> {
+  const { errors, warnings } = findings;
+  const session = openSession(config);
+  try {
+    const report = await checkCluster(session, /* discover */ true);
+    for (const problem of report.problems.filter(({ severity }) => severity !== "NOTICE")) {
+      const text = `${problem.summary}. ${problem.details.join(" ")}`;
+      const isHarmless = hasCode(problem, "no-space", "backend-quota", "no-fault-tolerance");
+      (isHarmless ? warnings : errors).add(text);
+    }
+    const isComplete = report.members.every((member) => isWorking(member) && member.report);
+    if (report.status === "UNKNOWN" || !isComplete) {
+      throw new Error("not every member is known to be working");
+    }
+    if (
+      !report.members.some(({ peerUrls }) =>
+        peerUrls.some((url) => urlTexts(config.advertisePeerUrls).includes(url)),
+      )
+    ) {
+      warnings.add("no member at the endpoints has this configuration's peer URL");
+    }
+    await compareVoters(session, report, findings);
+    return `READY to migrate. ${procedureOf(report)} See docs/guides/migration.md.`;
+  } catch (error) {
+    errors.add(
+      `failed to compare the members: ${errorText(error)}. This check connects like etcdctl, with ` +
+        "the ETCDCTL_* variables, and needs the root role if authentication is enabled",
+    );
+    return "";
+  }
+}
+
+/** The member's own URL and certificate are the defaults, which suit most clusters. */
+function openSession({ advertiseClientUrls, tls }: EtcdConfig): CtlSession {
+  const environment = {
+    ETCDCTL_ENDPOINTS: urlTexts(advertiseClientUrls).join(),
+    ...(tls.trustedCaFile !== "" && {
+      ETCDCTL_CACERT: tls.trustedCaFile,
+      ETCDCTL_CERT: tls.clientCertFile || tls.certFile,
+      ETCDCTL_KEY: tls.clientKeyFile || tls.keyFile,
+    }),
+    ...process.env,
+  };
+  const globals = defineGlobals();
+  const open = async (options: ClientOptions) => dial(options);
+  const io = { console: processConsole(), environment, open, sleep, nowMs: monotonicMs };
+  const signals = { interrupted: () => new Promise<void>(() => {}), onStarted() {} };
+  return new CtlSession({ ...io, ...signals }, globals, globals.flags, /* extraVariables */ []);
+}
+
+function procedureOf({ members }: HealthReport): string {
+  const versions = [...new Set(members.filter(runsEtcd).map(({ etcdVersion }) => etcdVersion))];
+  if (versions.length === 0) return "Every member runs Quorate already.";
+  const from = `From etcd ${listOf(versions)}`;
+  if (members.length === 1) return `${from}, stop the member, replace it and start it.`;
+  return versions.some(needsFullStop)
+    ? `${from}, stop ALL members, replace them, and start them.`
+    : `${from}, replace one member at a time.`;
+}
+
+async function compareVoters(
+  session: CtlSession,
+  report: HealthReport,
+  findings: Findings,
+): Promise<void> {
+  const voters: Voter[] = [];
+  for (const member of report.members) {
+    const name = displayName(member);
+    const endpoint = report.endpoints.find(
+      (item) => item.member === name && item.error === "",
+    )?.endpoint;
+    if (member.role === "learner") findings.warnings.add(`the learner ${name} cannot be compared`);
+    else if (endpoint === undefined || voters.some((voter) => voter.name === name))
+      throw new Error(`${name} has no endpoint of its own`);
+    else
+      voters.push({
+        name,
+        endpoint,
+        connection: await session.clientFor(endpoint, { onFailure() {} }),
+      });
+  }
+  if (voters.length === 1) return;
+  const parts: Record<string, (attempt: number) => Promise<StateReader>> = {
+    keys: (attempt) => keysReader(session, voters, attempt),
+    leases: async () => (voter) => readLeases(session, voter),
+    "users, roles or auth revisions": async () => (voter) => readAuth(session, voter),
+  };
+  for (const [part, newReader] of Object.entries(parts)) {
+    const groups = await groupByState(voters, newReader);
+    if (groups.length === 1) continue;
+    findings.errors.add(
+      `the members have diverged: their ${part} differ (${groups.map((names) => listOf(names)).join(" vs. ")}). ` +
+        'Resolve that first; see "etcdctl runbook corrupted-member"',
+    );
+  }
+}
+
+/** Returns the voters' names, grouped by equal state. @throws Error if it keeps changing */
+async function groupByState(
+  voters: readonly Voter[],
+  newReader: (attempt: number) => Promise<StateReader>,
+): Promise<string[][]> {
+  let suspected = "";
+  for (let attempt = 0; attempt < COMPARISON_ATTEMPTS; attempt++) {
+    const read = await newReader(attempt);
+    const states = new Map<Voter, string>();
+    try {
+      // One member at a time, because hashing can delay an etcd member's writes.
+      for (const voter of voters) states.set(voter, await read(voter));
+      const groups = groupBy(voters, (voter) => states.get(voter)!).map((group) =>
+        group.map(({ name }) => name),
+      );
+      if (groups.length === 1) return groups;
+      if ((await read(voters[0]!)) !== states.get(voters[0]!)) continue;
+      if (suspected === groups.join(" ")) return groups;
+      suspected = groups.join(" ");
+    } catch (error) {
+      if (!isError(error, Errors.Compacted)) throw error;
+    }
+  }
+  throw new Error("their state changed during every attempt");
+}
+
+/** Waits until the member has applied all acknowledged writes, and returns its revision. */
+async function catchUp(session: CtlSession, { connection }: Voter): Promise<number> {
+  const request = { key: Buffer.from("health"), countOnly: true };
+  return (await new Kv(connection).range(request, session.callOptions)).header!.revision;
+}
+
+async function keysReader(
+  session: CtlSession,
+  voters: readonly Voter[],
+  attempt: number,
+): Promise<StateReader> {
+  const newest = maxOf(await Promise.all(voters.map((voter) => catchUp(session, voter))));
+  // A busy cluster needs a fixed revision. An idle one may have compacted its newest revision,
+  // which etcd can then hash only as revision 0.
+  const revision = attempt % 2 === 0 ? newest : 0;
+  return async (voter) => {
+    const current = await catchUp(session, voter);
+    if (current < newest) return `behind, at ${current}`;
+    session.console.err(`Hashing the whole database of ${voter.name}...\n`);
+    const maintenance = new Maintenance(voter.connection);
+    const { hash, compactRevision } = await maintenance.hashKV(
+      { revision },
+      session.longRunningOptions,
+    );
+    return `${hash} ${Math.max(0, compactRevision)}`;
+  };
+}
+
+async function readLeases(session: CtlSession, voter: Voter): Promise<string> {
+  await catchUp(session, voter);
+  const { leases } = await new Lease(voter.connection).leaseLeases(session.callOptions);
+  return leases
+    .map(({ id }) => String(id))
+    .sort()
+    .join();
+}
+
+async function readAuth(session: CtlSession, { endpoint, connection }: Voter): Promise<string> {
+  const auth = new Auth(connection);
+  const options = session.callOptions;
+  const facts: unknown[] = [];
+  for (const name of (await auth.userList(options)).users) {
+    facts.push([name, (await auth.userGet({ name }, options)).roles]);
+  }
+  // The versions differ in which permissions they list for the root role.
+  for (const role of (await auth.roleList(options)).roles.filter((name) => name !== "root")) {
+    const { perm } = await auth.roleGet({ role }, options);
+    facts.push([
+      role,
+      perm
+        .map(({ permType, key, rangeEnd }) => `${permType} ${key.join()} ${rangeEnd.join()}`)
+        .sort(),
+    ]);
+  }
+  // Authentication cannot be enabled without a user.
+  if (facts.length === 0) return "";
+  const status = await auth.authStatus(options).catch(async (error: unknown) => {
+    if (codeOf(error) !== Code.Unimplemented) throw error;
+    const metrics = await fetchMetrics(session, endpoint);
+    const authRevision = metricValue(metrics, "etcd_debugging_auth_revision");
+    if (authRevision === undefined) throw new Error(`${endpoint} reports no auth revision`);
+    return { enabled: undefined, authRevision };
+  });
+  return JSON.stringify([facts, status.enabled, status.authRevision]);
+}

@@ -1,0 +1,30 @@
+// What etcd's own API and metrics reveal about a member.
+
+import { fetchText } from "../../../../cli/fetch-text.ts";
+import type { StatusResponse } from "../../../../wire/generated/messages/rpc-maintenance.ts";
+import type { CtlSession } from "../../session/ctl-session.ts";
+
+/** Returns "" if the metrics are unavailable, for example because they have their own port. */
+export async function fetchMetrics(session: CtlSession, endpoint: string): Promise<string> {
+  const { tls } = await session.config();
+  return (await fetchText(endpoint, "/metrics", tls).catch(() => undefined)) ?? "";
+}
+
+/** `series` is a metric's name, followed by its labels if it has any. */
+export function metricValue(metrics: string, series: string): number | undefined {
+  const line = metrics.split("\n").find((item) => item.startsWith(`${series} `));
+  return line === undefined ? undefined : Number(line.slice(series.length + 1));
+}
+
+/** Returns the quota in bytes, or 0 if it is unknown or off. Before 3.6, it is only a metric. */
+export async function quotaOf(
+  session: CtlSession,
+  endpoint: string,
+  { dbSizeQuota }: StatusResponse,
+): Promise<number> {
+  const series = "etcd_server_quota_backend_bytes";
+  return Math.max(
+    0,
+    dbSizeQuota || (metricValue(await fetchMetrics(session, endpoint), series) ?? 0),
+  );
+}

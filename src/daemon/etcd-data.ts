@@ -1,0 +1,50 @@
+// Finds what stands in the way of a migration in the data directory of a member that runs etcd. The
+// files are read without their locks, because the member is usually running.
+
+import { ETCD_VERSION } from "../base/etcd-version.ts";
+import { Job } from "../base/job.ts";
+import type { EtcdConfig } from "../config/flags.ts";
+import type { Disk } from "../io/io.ts";
+import { findV2Keys } from "../server/bootstrap/v2-data.ts";
+import { needsFullStop } from "../server/cluster/version-monitor.ts";
+import { membersFromWal } from "../server/snapshots/logged-members.ts";
+import { Members } from "../state/members.ts";
+import { FileRecords } from "../state/mvcc/file-records.ts";
+import { openDatabase } from "../storage/backup/backup.ts";
+import { memberPaths } from "../storage/data-dir.ts";
+import { wasLastAppliedByQuorate } from "../storage/schema.ts";
+import { readV2Dump } from "../storage/snapshot/snapshots.ts";
+import { newestSnapshotsSteps, readLog } from "../storage/wal/read-log.ts";
+
+export interface EtcdData {
+  /** True if this member has peers, which may be too old to share a cluster with Quorate. */
+  readonly needsFullStop: boolean;
+  readonly v2Keys: readonly string[];
+}
+
+/**
+ * Returns undefined if Quorate has written the data last.
+ * @throws Error if a file is unreadable, or has changed while it was read
+ */
+export function inspectEtcdData(disk: Disk, { dataDir, walDir }: EtcdConfig): EtcdData | undefined {
+  const { database, wal, snap } = memberPaths({ dataDir, walDir: walDir || undefined });
+  const file = disk.open(database, { mode: "read" });
+  try {
+    const records = new FileRecords(openDatabase(file));
+    if (wasLastAppliedByQuorate(records)) return undefined;
+    const stored = new Members(records, { maxLearners: Infinity, serverVersion: ETCD_VERSION });
+    stored.restore();
+    const snapshot = Job.runSync(newestSnapshotsSteps(disk, wal)).at(-1)!;
+    const onlySmall = { appliedIndex: Infinity, retainBytes: 0, includeSmallApplied: true };
+    const { contents } = readLog(disk, wal, snapshot, onlySmall);
+    const entries = [...contents.smallAppliedEntries, ...contents.entries];
+    const replay = { disk, snapDirectory: snap, snapshot, entries, appliedIndex: Infinity };
+    const members = membersFromWal({ ...replay, maxLearners: Infinity }) ?? stored;
+    return {
+      needsFullStop: members.all().length > 1 && needsFullStop(stored.clusterVersion),
+      v2Keys: findV2Keys(readV2Dump(disk, snap, snapshot.index), entries),
+    };
+  } finally {
+    file.close();
+  }
+}

@@ -1,0 +1,87 @@
+// Quorate's diagnostic commands against unmodified etcd, with TLS and authentication.
+
+import assert from "node:assert/strict";
+import { mkdtempSync } from "node:fs";
+import { join } from "node:path";
+import { test } from "node:test";
+import { etcdBinary } from "../../../tools/stock.ts";
+import { ClusterCertificates } from "../../support/cluster-certificates.ts";
+import { CertificateAuthority } from "../../support/net/authority.ts";
+import { CLIENT_NAME, ProcessCluster } from "../../support/process-cluster.ts";
+import { variants } from "../../support/scale.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
+import { operatorOf } from "./operator.ts";
+
+const root = temporaryDirectory("etcd-tools");
+const FLAGS = ["--quota-backend-bytes=4000000", "--bcrypt-cost=4"];
+
+for (const version of variants(["3.6", "3.4", "3.5.1", "3.5", "3.7"] as const, 1)) {
+  test(`the commands diagnose and repair etcd ${version}`, {
+    timeout: 200_000,
+  }, async (context) => {
+    const directory = mkdtempSync(join(root, version));
+    const tls = new ClusterCertificates(directory, new CertificateAuthority(directory));
+    const programs = Array(3).fill(etcdBinary(version));
+    const cluster = await ProcessCluster.start(directory, programs, {
+      tls,
+      flags: FLAGS,
+      hasDefaultTimeouts: true,
+    });
+    context.after(() => cluster.close());
+    const leader = await cluster.leader();
+    const { kv, auth } = leader.client;
+    // The test's own client is authenticated by its certificate.
+    for (const name of ["root", CLIENT_NAME]) {
+      await auth.userAdd({ name, password: "secret" });
+      await auth.userGrantRole({ user: name, role: "root" });
+    }
+    await auth.authEnable();
+    const { certFile, keyFile } = tls.filesOf("operator");
+    const { ctl, validate } = operatorOf(leader, {
+      ETCDCTL_CACERT: tls.trustedFile,
+      ETCDCTL_CERT: certFile,
+      ETCDCTL_KEY: keyFile,
+      ETCDCTL_USER: "root:secret",
+    });
+    const put = (key: string, bytes = 1) =>
+      kv.put({ key: Buffer.from(key), value: Buffer.alloc(bytes, "x") });
+    const peerTls = [`--peer-cert-file=${certFile}`, `--peer-key-file=${keyFile}`];
+    const ready = version === "3.4" ? /^0 READY.*stop ALL/ : /^0 READY.*one member at a time/;
+
+    assert.match(await ctl("status"), /^0 HEALTHY.*(healthy +etcd 3.*){3}4\.0 MB.*Not checked/s);
+    assert.match(await ctl("member ok-to-stop m1"), /^0 OK/);
+
+    for (let n = 0; n < 10; n++) await put(`/app/${n}`);
+    await kv.deleteRange({ key: Buffer.from("/app/"), rangeEnd: Buffer.from("/app0") });
+    assert.match(await ctl("history /app/3"), /^0 .*12 +\S+ +deleted.*5 +\S+ +created/s);
+    const changes = await ctl("history /app/ --prefix");
+    const [, revert] = /etcdctl (revert .*)/.exec(changes) ?? assert.fail(changes);
+    assert.match(await ctl(`${revert} --yes`), /^0 (?!.*RangeStream)/s);
+    assert.match(await ctl("get /app/ --prefix --print-value-only"), /^0 (x\n){10}$/);
+
+    const writer = setInterval(() => void put("/service/pg/status"), 50);
+    const busy = await Promise.all([ctl("top"), validate("--migration", ...peerTls)]);
+    clearInterval(writer);
+    assert.match(busy[0], /^0 .* \/service\/pg\/\n.* \/service\/pg\/status\n/s);
+    assert.match(busy[1], ready);
+
+    await assert.rejects(
+      async () => {
+        for (;;) await put("/service/pg/status", 100_000);
+      },
+      { message: /database space exceeded/ },
+    );
+    assert.match(await ctl("status"), /^2 CRITICAL: the backend quota.*etcdctl reclaim/s);
+    assert.match(await ctl("du"), /^0 .* MB .*\/service\/pg\/.*quota 4\.0 MB.*whole database/s);
+    assert.match(await ctl("reclaim --yes"), /^0 .*4\.0 MB.*accepts writes/s);
+    assert.match(await ctl("history /app/3"), /^0 .*compacted at revision/s);
+    assert.match(await validate("--migration", ...peerTls), ready);
+
+    const [second, third] = cluster.members.filter((member) => member !== leader);
+    await second!.stop();
+    assert.match(await ctl("status"), /^1 DEGRADED: m. is unreachable/);
+    assert.match(await validate("--migration", ...peerTls), /^1 .*unreachable.*NOT READY/s);
+    await third!.stop();
+    assert.match(await ctl("status"), /^2 CRITICAL: .*quorum/);
+  });
+}
