@@ -213,10 +213,9 @@ export class Members {
     const found: MemberCorrection[] = [];
     for (const { id, name, isLearner, peerUrls, clientUrls } of this.all()) {
       const loggedMember = logged.find(id);
+      const hasPublished = loggedMember !== undefined && loggedMember.clientUrls.length > 0;
       const add = (description: string): void => {
-        // A member republishes its name and client URLs at every startup, so the database may have
-        // newer values than the log. Keep the database's values if it has any.
-        const attributes = name === "" && clientUrls.length === 0 ? {} : { name, clientUrls };
+        const attributes = hasPublished || name === "" ? {} : { name, clientUrls };
         found.push({
           id,
           description,
@@ -229,6 +228,8 @@ export class Members {
       else if (peerUrls.join() !== loggedMember.peerUrls.join())
         add(`has the URLs ${loggedMember.peerUrls}`);
       else if (name === "" && loggedMember.name !== "") add(`has the name ${loggedMember.name}`);
+      else if (hasPublished && clientUrls.join() !== loggedMember.clientUrls.join())
+        add(`has the client URLs ${loggedMember.clientUrls}`);
     }
     for (const expected of logged.all()) {
       if (this.#members.has(expected.id) || this.#removed.has(expected.id)) continue;

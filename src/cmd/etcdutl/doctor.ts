@@ -628,7 +628,7 @@ function checkMembers(
   const corrections = members.findCorrections(walMembers);
   for (const { id, description: what } of corrections) {
     const text = `member ${idText(id)} is out of date in the database: according to the WAL, it ${what}`;
-    report.error(database, text, MEMBERSHIP_ADVICE);
+    report.note(database, text, MEMBERSHIP_ADVICE);
   }
   if (corrections.length === 0) report.ok("members: the database and the WAL agree");
 }

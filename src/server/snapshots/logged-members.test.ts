@@ -134,7 +134,7 @@ test("doctor reports the stale membership of etcd 3.5.17, and startup corrects i
       return { code, text: console.output.toString() };
     };
     const { code, text } = await doctor();
-    assert.equal(code, 1);
+    assert.equal(code, 0);
     assert.match(
       text,
       /member dead is out of date in the database: according to the WAL, it was removed/,

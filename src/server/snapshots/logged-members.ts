@@ -7,8 +7,8 @@
 //                   voters, which can prevent the election of a leader (etcd #13196, #20967).
 //   3.5.1 – 3.5.19  never updated a member's record. A promoted learner is still listed as a
 //                   learner, so in a two-member cluster the other member would consider itself the
-//                   only voter and accept writes alone (#19557). New peer URLs and names are
-//                   missing.
+//                   only voter and accept writes alone (#19557). New peer URLs, names and
+//                   client URLs are missing.
 //
 // Later versions load the membership from the database, and so does Quorate. We therefore compare
 // the database with the WAL whenever the database was last written by a program other than Quorate.
@@ -24,8 +24,11 @@ import { Bucket } from "../../storage/schema.ts";
 import { readV2Dump } from "../../storage/snapshot/snapshots.ts";
 import { decodeV2Store, type V2Membership } from "../../storage/snapshot/v2-store.ts";
 import type { WalEntry } from "../../storage/wal/record.ts";
+import { decodeClusterMemberAttrSetRequest } from "../../wire/generated/messages/membership.ts";
 import { EntryType } from "../../wire/generated/messages/raft.ts";
+import { Proposal, RequestField, readProposal } from "../../wire/internal-raft-request.ts";
 import { decodeLegacyRequest } from "../../wire/legacy-request.ts";
+import { ProtoError } from "../../wire/protobuf/reader.ts";
 import { confChangeOf } from "../conf-change.ts";
 
 const NO_MEMBERS: V2Membership = { members: [], removed: [], version: undefined };
@@ -96,10 +99,8 @@ export function replayMembers(
   members.restore();
   for (const entry of entries) {
     if (entry.index > appliedIndex) break;
-    if (entry.type === EntryType.EntryNormal) {
-      const request = decodeLegacyRequest(entry.data);
-      if (request !== undefined) applyLegacyMetadata(members, request);
-    } else {
+    if (entry.type === EntryType.EntryNormal) applyAttributes(members, entry.data);
+    else {
       const change = confChangeOf(entry);
       if (members.validate(change) === null) members.apply(change);
     }
@@ -124,5 +125,21 @@ export function snapFileMembers({
     // The checksum was valid, so the file has an unknown format.
     if (error instanceof SyntaxError) return undefined;
     throw error;
+  }
+}
+
+/** Applies a request that sets a member's name and client URLs, in either of its encodings. */
+function applyAttributes(members: Members, data: Uint8Array): void {
+  try {
+    const proposal = new Proposal();
+    readProposal(data, proposal);
+    if (proposal.field !== RequestField.ClusterMemberAttrSet) return;
+    const request = decodeClusterMemberAttrSetRequest(data, proposal.start, proposal.end);
+    const { name = "", clientUrls = [] } = request.memberAttributes ?? {};
+    members.setAttributes(request.memberID, name, clientUrls);
+  } catch (error) {
+    if (!(error instanceof ProtoError)) throw error;
+    const request = decodeLegacyRequest(data);
+    if (request !== undefined) applyLegacyMetadata(members, request);
   }
 }

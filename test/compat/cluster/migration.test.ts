@@ -3,9 +3,11 @@
 // read is stale.
 
 import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
 import { mkdtempSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
+import { promisify } from "node:util";
 import { etcdBinary } from "../../../tools/stock.ts";
 import { Workload } from "../../integration/cluster/workload.ts";
 import { describe } from "../../model/linearizability/history.ts";
@@ -14,6 +16,7 @@ import { findRevisionViolation } from "../../model/linearizability/revisions.ts"
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { Lcg } from "../../support/mixed-load.ts";
 import { ProcessCluster } from "../../support/process-cluster.ts";
+import { programPath } from "../../support/programs.ts";
 import { variants } from "../../support/scale.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { atIntervals, until } from "../../support/until.ts";
@@ -55,8 +58,12 @@ for (const [version, rollsBack] of variants(MIGRATIONS, 1)) {
           const target = workload.completedCount + OPERATIONS_BETWEEN_REPLACEMENTS;
           await until(() => workload.completedCount >= target, atIntervals);
           await member.stop("SIGTERM");
+          // The upgrade guide installs nothing unless this succeeds.
+          await promisify(execFile)(programPath("etcdutl"), ["doctor", member.config.dataDir]);
           member.start(flags, program);
           await cluster.untilHealthy(HEALTHY_WITHIN_MS);
+          const { members } = await member.client.cluster.memberList({});
+          assert.equal(members.flatMap(({ clientURLs }) => clientURLs).length, members.length);
         }
         // Each new leader reconsiders the cluster version.
         for (const member of cluster.members) await cluster.makeLeader(member);

@@ -73,7 +73,8 @@ for (const version of variants([...ETCD_35, "3.6.0"] as const, 1)) {
               ),
           );
           assert.deepEqual(ours, theirs, what);
-          if (isUncheckedByEtcd(call, response)) break;
+          // A read is not applied, and one with an invalid sort order crashes etcd 3.5.
+          if (call.path.endsWith("/Range") || isUncheckedByEtcd(call, response)) break;
         }
       }
     });
