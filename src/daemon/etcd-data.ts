@@ -23,13 +23,14 @@ export interface EtcdData {
 }
 
 /**
- * Returns undefined if Quorate has written the data last.
+ * Returns undefined if the database is empty, or if Quorate has written it last.
  * @throws Error if a file is unreadable, or has changed while it was read
  */
 export function inspectEtcdData(disk: Disk, { dataDir, walDir }: EtcdConfig): EtcdData | undefined {
   const { database, wal, snap } = memberPaths({ dataDir, walDir: walDir || undefined });
   const file = disk.open(database, { mode: "read" });
   try {
+    if (file.sizeBytes() === 0) return undefined;
     const records = new FileRecords(openDatabase(file));
     if (wasLastAppliedByQuorate(records)) return undefined;
     const stored = new Members(records, { maxLearners: Infinity, serverVersion: ETCD_VERSION });
