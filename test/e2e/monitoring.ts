@@ -6,7 +6,7 @@
 
 import assert from "node:assert/strict";
 import { execFile, execFileSync, spawn } from "node:child_process";
-import { mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
+import { mkdtempSync, readdirSync, readFileSync, renameSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -187,6 +187,10 @@ async function injectWarningFaults(): Promise<void> {
 }
 
 async function injectCriticalFaults(): Promise<void> {
+  const { dataDir } = cluster.members[2]!.config;
+  renameSync(dataDir, `${dataDir}.moved`);
+  await untilFiring("EtcdFilesDeleted critical", "a data directory is moved");
+  renameSync(`${dataDir}.moved`, dataDir);
   // Live data must fill the quota. Otherwise the member clears the alarm before it is scraped.
   await assert.rejects(fillStore, { message: /database space exceeded/ });
   await untilFiring("EtcdNoSpace critical", "the store is full");

@@ -106,9 +106,14 @@ function checkStatus(cluster: SimCluster, oracle: OutageOracle, due: DueOutages)
   };
   cluster.runUntil(() => Object.values(queries).every(({ isDone }) => isDone()), QUERY_TIMEOUT_MS);
   for (const [name, query] of Object.entries(queries)) {
-    const { status, summary } = diagnose(query.results());
+    const { status, summary, members } = diagnose(query.results());
     cluster.trace.add(`${name} is ${status}: ${summary}`);
-    oracle.checkStatus(due, { name, value: status }, cluster.world.nowMs);
+    // A host that auto-join has evicted is no longer a member, so it has no symptoms.
+    const clients = due.clients.filter(
+      ([client]) =>
+        name === "the status" || members.some((member) => client.endsWith(` ${member.name}`)),
+    );
+    oracle.checkStatus({ ...due, clients }, { name, value: status }, cluster.world.nowMs);
   }
   cluster.count("check status during an outage");
 }
