@@ -117,7 +117,7 @@ const MIN_BRANCH_KEYS = 2;
  * saves less than 3% of the space, which does not justify reading and rewriting both values
  * whenever one of them is needed.
  */
-const MAX_SHARED_PAGES = 32;
+export const MAX_SHARED_PAGES = 32;
 
 /**
  * Chooses where to split a node into pages. Returns the exclusive end index of the page that starts

@@ -27,11 +27,14 @@ import type { Tx } from "./tx.ts";
 const STEP_WORK = 32;
 /** Free pages to leave below the target size, because a transaction allocates before it frees. */
 const HEADROOM_PAGES = 16;
-const HEADROOM_RATIO = 1 / 32;
 /** Caps the headroom in a tiny database, whose quota may be smaller than `HEADROOM_PAGES`. */
 const MAX_HEADROOM_RATIO = 1 / 4;
-/** The minimum gain, as a fraction of the file, that makes a sweep worthwhile. */
-const MIN_RECLAIM_RATIO = 1 / 32;
+/**
+ * The fraction of the file that is left as further headroom, and that a sweep must reclaim to be
+ * worthwhile. A repack is more thorough, because it can decide whether the file fits the quota.
+ */
+const TOLERANCE = 1 / 32;
+const REPACK_TOLERANCE = 1 / 512;
 
 interface Sweep extends Relocation {
   readonly bucketNames: readonly string[];
@@ -42,6 +45,7 @@ interface Sweep extends Relocation {
 
 export class Shrinker {
   readonly #db: Db;
+  readonly #tolerance: number;
   /** The current or just completed sweep. */
   #sweep: Sweep | undefined;
   /**
@@ -59,6 +63,7 @@ export class Shrinker {
 
   constructor(db: Db, repacks = false) {
     this.#db = db;
+    this.#tolerance = repacks ? REPACK_TOLERANCE : TOLERANCE;
     if (!repacks) return;
     this.#sweep = { ...this.#newSweep(), from: 0, to: Infinity, targetLimit: 0, isRepacking: true };
   }
@@ -112,11 +117,11 @@ export class Shrinker {
     const pageCount = freelist.endOfUsed(tx.output.pageCount);
     const usedCount = tx.output.pageCount - freelist.freePageCount;
     const headroomPages = Math.min(
-      HEADROOM_PAGES + HEADROOM_RATIO * usedCount,
+      HEADROOM_PAGES + this.#tolerance * usedCount,
       MAX_HEADROOM_RATIO * usedCount,
     );
     const targetPageCount = Math.ceil(usedCount + headroomPages);
-    if (pageCount - targetPageCount < MIN_RECLAIM_RATIO * pageCount) {
+    if (pageCount - targetPageCount < this.#tolerance * pageCount) {
       this.stop();
       return undefined;
     }
@@ -125,10 +130,9 @@ export class Shrinker {
     if (lastSweep !== undefined && lastSweep.to === Infinity) {
       // A large node may have found a free run only near the end of the file. Unless a node is
       // stuck, any gain therefore justifies another sweep, which can use the pages freed since.
-      const minGain = lastSweep.stuckPages === 0 ? 1 : MIN_RECLAIM_RATIO * this.#smallestPageCount;
+      const minGain = lastSweep.stuckPages === 0 ? 1 : this.#tolerance * this.#smallestPageCount;
       const hasShrunk = this.#smallestPageCount - pageCount >= minGain;
-      const hasFewerStuckPages =
-        lastSweep.stuckPages <= (1 - MIN_RECLAIM_RATIO) * this.#previousStuckPages;
+      const hasFewerStuckPages = lastSweep.stuckPages <= (1 - TOLERANCE) * this.#previousStuckPages;
       if (!hasShrunk && hasFewerStuckPages)
         region = this.#reserveRegion(lastSweep, targetPageCount);
       if (!hasShrunk && region === null) {
@@ -165,7 +169,7 @@ export class Shrinker {
     if (stuckPages === 0) return null;
     const { freelist } = this.#db;
     // The used pages in the region must fit into free pages elsewhere.
-    const maxCount = Math.floor((1 - HEADROOM_RATIO) * freelist.freePageCount) - HEADROOM_PAGES;
+    const maxCount = Math.floor((1 - TOLERANCE) * freelist.freePageCount) - HEADROOM_PAGES;
     const count = Math.min(stuckPages, maxCount);
     return count < largestStuckPages ? null : freelist.reserveEmptiest(count, belowPage);
   }

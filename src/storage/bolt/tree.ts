@@ -21,6 +21,7 @@ import {
   type Inode,
   inodeSize,
   lowerBound,
+  MAX_SHARED_PAGES,
   type Node,
   newBranch,
   newLeaf,
@@ -54,10 +55,10 @@ export interface Relocation {
 }
 
 /**
- * The number of adjacent leaves that are repacked together.
+ * The pages of adjacent leaves that are repacked together. Each group ends with a partly empty page.
  * @atLeast 2 A single leaf cannot save a page.
  */
-const MAX_REPACKED_LEAVES = 32;
+const MAX_REPACKED_PAGES = 128;
 
 export class Tree {
   readonly #store: TreeStore;
@@ -383,7 +384,9 @@ export class Tree {
       if (store.nodesTouched >= workEnd || !store.tryNonBlocking(read))
         return bytes.slice(at, at + keySize);
       if (levels === 1 && relocation.isRepacking) {
-        i += this.#repackLeaves(node, i) - 1;
+        const count = this.#repackLeaves(node, i);
+        if (count === 0) return bytes.slice(at, at + keySize);
+        i += count - 1;
         continue;
       }
       if (levels === 1) {
@@ -427,27 +430,43 @@ export class Tree {
 
   /**
    * Rewrites the leaves from index `first` on as full pages, if that saves any. Returns the number
-   * of children that the caller can skip. A leaf with overflow pages ends the group, because it
-   * would need a run of free pages.
+   * of children that the caller can skip, or 0 if it must retry once the leaves are in memory.
+   * A leaf that is too large to share pages ends the group.
    */
   #repackLeaves(parent: Node, first: number): number {
     const store = this.#store;
     const leaves: Node[] = [];
-    for (const inode of parent.inodes.slice(first, first + MAX_REPACKED_LEAVES)) {
+    let savedPages = 0;
+    let isCached = true;
+    for (const inode of parent.inodes.slice(first, first + MAX_REPACKED_PAGES)) {
       const { child, page } = inode;
       assert(child === undefined || leaves.length === 0, "a repacked leaf was not spilled", page);
       // A leaf that stayed attached to its parent would be rewritten at commit.
       inode.child = undefined;
-      if (store.wasWritten(page) || store.readHead(page).overflow > 0) break;
-      leaves.push(child ?? readNode(store, page));
+      if (store.wasWritten(page) || savedPages >= MAX_REPACKED_PAGES) break;
+      let leaf: Node | undefined;
+      const read = (): void => {
+        if (2 * store.readHead(page).overflow <= MAX_SHARED_PAGES)
+          leaf = child ?? readNode(store, page);
+      };
+      // Continue after a miss, so that the disk fetches the leaves concurrently.
+      if (!store.tryNonBlocking(read)) isCached = false;
+      else if (leaf === undefined) break;
+      else {
+        leaves.push(leaf);
+        savedPages += leaf.pageCount;
+      }
     }
+    if (!isCached) return 0;
     const packed = { ...newLeaf(), inodes: leaves.flatMap(({ inodes }) => inodes) };
-    let savedPages = leaves.length;
-    for (let at = 0; at < packed.inodes.length; savedPages--) {
-      at = splitIndex(packed, at, store.pageSize, store.pageSize);
+    let childCount = parent.inodes.length - leaves.length;
+    for (let at = 0; at < packed.inodes.length; childCount++) {
+      const end = splitIndex(packed, at, store.pageSize, store.pageSize);
+      savedPages -= Math.ceil(sizeOf(packed.inodes, at, end) / store.pageSize);
+      at = end;
     }
     // bbolt requires a branch to keep two children.
-    if (savedPages <= 0 || parent.inodes.length - savedPages < 2) return Math.max(leaves.length, 1);
+    if (savedPages <= 0 || childCount < 2) return Math.max(leaves.length, 1);
     for (const leaf of leaves) freePage(store, leaf);
     const entries = new NodeWriter(store, store.pageSize).spill(packed);
     const { inodes } = parent;

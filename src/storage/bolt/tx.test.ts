@@ -698,6 +698,30 @@ test("repacking reclaims partly empty leaves while other keys change", () => {
   assert.ok(store.db.sizeBytes < 0.7 * beforeBytes, `${beforeBytes} to ${store.db.sizeBytes}`);
 });
 
+for (const valueBytes of [1400, 4200, 21_000, 200_000]) {
+  test(`a repacked file of ${valueBytes}-byte values is within 2% of a fresh copy`, () => {
+    const random = new SimRandom(valueBytes);
+    const keys = Array.from({ length: 12e6 / valueBytes }, (_, at) => `${at}`.padStart(17, "0"));
+    const deleted = new Set(keys.filter(() => random.oneIn(3)));
+    const [store, copy] = [keys, keys.filter((key) => !deleted.has(key))].map((all) => {
+      const db = new TestDb();
+      db.commit((tx) => {
+        for (const key of all) put(tx, "key", key, "v".repeat(valueBytes), 0.9);
+      });
+      return db;
+    }) as [TestDb, TestDb];
+    store.commit((tx) => {
+      for (const key of deleted) remove(tx, "key", key);
+    });
+    store.shrinkToEnd(2048, /* repacks */ true);
+    const { sizeBytes, freeBytes } = store.db;
+    assert.ok(
+      sizeBytes <= 1.02 * copy.db.sizeBytes + valueBytes,
+      `${sizeBytes} (${freeBytes} free) against ${copy.db.sizeBytes}`,
+    );
+  });
+}
+
 test("shrinking a deep tree works while the same commits delete whole branches", () => {
   // Long keys on small pages give the tree four levels.
   const keyOf = (at: number): string => `${at}`.padStart(100, "0");
