@@ -60,6 +60,7 @@ const JOBS: readonly Job[] = [
     command: `${RELEASE_E2E} etcd-tests TestCtlV3 proxied`,
     needs: IPROUTE,
   },
+  { name: "space", command: `${E2E} space` },
   { name: "flood", command: `${E2E} flood` },
   {
     name: "install",
@@ -108,6 +109,10 @@ const JOBS: readonly Job[] = [
   {
     name: "simulator-damage",
     command: `DAMAGE_SEEDS=1000 ${FULL} npm test -- test/simulation/damage`,
+  },
+  {
+    name: "simulator-space",
+    command: `SPACE_SEEDS=1000 ${FULL} npm test -- test/simulation/space`,
   },
   { name: "auto-join", command: `${E2E} auto-join` },
   { name: "mixed-soak", command: `${E2E} mixed-soak 5 && ${E2E} mixed-soak 5 1 3.5.1` },

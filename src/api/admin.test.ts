@@ -262,7 +262,7 @@ test("the maintenance log lists the actions of auto-maintenance", () => {
   const compaction = response.actions.find(({ action }) => action === "compact");
   assert.equal(compaction?.result, "done");
   assert.ok(compaction!.bytesAfter < compaction!.bytesBefore);
-  assert.match(compaction!.reason, /of the quota is in use/);
+  assert.match(compaction!.reason, /of its quota budget/);
 });
 
 test("a write that exceeds a prefix quota fails with an error that names the prefix", () => {

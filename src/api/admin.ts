@@ -12,7 +12,6 @@ import type { Authentication } from "../server/auth/authentication.ts";
 import type { Health } from "../server/health/health.ts";
 import type { Audience } from "../server/health/redaction.ts";
 import type { AutoMaintenance } from "../server/maintenance/auto-maintenance.ts";
-import { estimateDefragmentedBytes } from "../server/maintenance/policy.ts";
 import {
   findPatterns,
   type PrefixRow,
@@ -245,15 +244,6 @@ function forecast(member: AdminDeps): ForecastResponseInit {
   const sizes = usage.currentSizes();
   const rates = usage.timeSeries.rates(sizes);
   const { quotaBytes } = state.quota;
-  const inputs = member.autoMaintenance.policyInputs();
-  // The size that the file would have if it held only live data.
-  const liveFileBytes = estimateDefragmentedBytes({
-    ...inputs,
-    historyBytes: 0,
-    recordCount: state.mvcc.index.liveCount,
-  });
-  const next = member.autoMaintenance.nextDecision();
-  const nextText = "reason" in next ? `${next.action}: ${next.reason}` : "";
   const perHour = (perMs: number): number => Math.round(perMs * HOUR_MS);
   return {
     header: member.headers.encode(),
@@ -267,10 +257,16 @@ function forecast(member: AdminDeps): ForecastResponseInit {
     liveBytesPerHour: perHour(rates.liveBytesPerMs),
     historyBytesPerHour: perHour(rates.historyBytesPerMs),
     revisionsPerHour: perHour(rates.revisionsPerMs),
-    exhaustedInMs: timeToLimitMs(sizes.inUseBytes, rates.inUseBytesPerMs, quotaBytes),
-    liveExhaustedInMs: timeToLimitMs(liveFileBytes, rates.liveBytesPerMs, quotaBytes),
+    exhaustedInMs: state.quota.countsFile
+      ? timeToLimitMs(sizes.inUseBytes, rates.inUseBytesPerMs, quotaBytes)
+      : timeToLimitMs(
+          sizes.liveBytes + sizes.historyBytes,
+          rates.liveBytesPerMs + rates.historyBytesPerMs,
+          quotaBytes,
+        ),
+    liveExhaustedInMs: timeToLimitMs(sizes.liveBytes, rates.liveBytesPerMs, quotaBytes),
     autoMaintenance: member.autoMaintenance.mode,
-    nextAction: nextText,
+    nextAction: member.autoMaintenance.nextAction(),
   };
 }
 

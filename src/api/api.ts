@@ -88,7 +88,7 @@ function serviceMethods(member: Member): [string, Method][] {
     },
     clients,
     activity,
-    recordRead: (revision) => member.maintenance.recordRead(revision),
+    recordRead: (revision) => member.maintenance.needs.recordRead(revision),
     leaseExists: state.leases.exists,
     isLearner: () => status.isLearner,
     awaitCompaction: (done) => member.compactor.awaitDurable(done),

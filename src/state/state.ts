@@ -61,11 +61,8 @@ export const DEFAULT_STATE_SETTINGS: StateSettings = {
 export interface StateOptions extends StateSettings {
   readonly records: RecordStore;
   readonly log: Logger;
-  /**
-   * Returns how many bytes of the database file the member can reclaim without an operator's help.
-   * Default: 0, as in etcd.
-   */
-  readonly reclaimableBytes?: ((mvcc: Mvcc) => number) | undefined;
+  /** What counts against the quota. Default: "file", as in etcd. */
+  readonly quotaMeasure?: "file" | "live data";
   /** For example "3.7.5". */
   readonly serverVersion: string;
   /** The secret key for the key index's hash table. It does not affect any response. */
@@ -132,7 +129,7 @@ export class State {
     this.quota = new Quota(
       options.quotaBytes,
       records,
-      () => options.reclaimableBytes?.(this.mvcc) ?? 0,
+      options.quotaMeasure === "live data" ? () => this.mvcc.spaceUsage.liveBytes : undefined,
     );
   }
 

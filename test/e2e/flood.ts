@@ -26,8 +26,8 @@ const MIB = 1 << 20;
 const START_TIMEOUT_MS = 120_000;
 /** How long an alarm may last after the writes stop. */
 const ALARM_MS = 5000;
-/** How long the file may exceed the quota after the writes stop. */
-const SHRINK_MS = 60_000;
+/** How long the file may exceed the quota after the writes stop. Rest begins after a minute. */
+const SHRINK_MS = 120_000;
 
 interface Flood {
   readonly members: number;

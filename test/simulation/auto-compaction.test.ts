@@ -61,9 +61,9 @@ class Fixture {
       isLeader: () => this.isLeader,
       state: { mvcc, compaction: {} } as State,
       backend: {} as Backend,
-      memberId: 1n,
+      spaceAlarm: { disarmObsolete: () => assert.fail("retention must not disarm") },
       policyInputs: () => assert.fail("retention must not depend on the size of the store"),
-      queryPeers: () => assert.fail("retention must not wait for other members"),
+      needs: { query: () => assert.fail("retention must not wait for other members") },
     });
     maintenance.start();
   }

@@ -80,6 +80,8 @@ export class SimDisk implements Disk {
   #callsUntilPowerLoss = Infinity;
   /** The result of `freeBytes`. Tests set it; writes do not reduce it. */
   availableBytes: number = Number.POSITIVE_INFINITY;
+  /** If finite, `freeBytes` is this minus the size of the files. Writes still succeed beyond it. */
+  capacityBytes: number = Number.POSITIVE_INFINITY;
   availableInodes: number = Number.POSITIVE_INFINITY;
   /** If true, the OS page cache contains only pages that were prefetched. */
   hasColdCache = false;
@@ -259,7 +261,12 @@ export class SimDisk implements Disk {
   }
 
   freeBytes(): number {
-    return this.availableBytes;
+    if (this.capacityBytes === Number.POSITIVE_INFINITY) return this.availableBytes;
+    const sizeOf = (node: SimNode): number =>
+      node.kind === "file"
+        ? node.visible.sizeBytes
+        : [...node.entries.values()].reduce((sum, child) => sum + sizeOf(child), 0);
+    return this.capacityBytes - sizeOf(this.#root);
   }
 
   list(directory: string): string[] {

@@ -34,7 +34,7 @@ class Fixture {
     },
   };
   readonly proposals: Proposals;
-  freeBytes = Number.POSITIVE_INFINITY;
+  readonly budget = { pressure: 0 };
   readonly flowControl = { slowdown: 0, minBytesPerMs: 1 };
   readonly writeQueue: WriteQueue;
   readonly #admission: Admission;
@@ -55,12 +55,10 @@ class Fixture {
     const writeQueue = new WriteQueue({
       ...env,
       proposals,
-      status: { hasLeader: true },
-      quotaAdmission: { canPropose: (bytes) => bytes < this.freeBytes },
+      budget: this.budget,
       flowControl: this.flowControl,
       bulkWindow: { isBulk: (bytes) => bytes > 2048, isOpen: () => true },
       maxDelayedBytes: 100_000,
-      spaceAlarm: { raise: (request) => request?.fail(Errors.NoSpace) },
     });
     const memory = { checkProposal: () => null };
     this.proposals = proposals;
@@ -110,7 +108,7 @@ test("writes that wait for a leader or for space count as uncommitted until they
     const fixture = new Fixture();
     fixture.raft.uncommittedBytes = MAX_UNCOMMITTED_BYTES - 1000;
     if (waitsFor === "leader") fixture.raft.lead = 0n;
-    else fixture.freeBytes = 0;
+    else fixture.budget.pressure = 2;
     const put = () => fixture.write(Put, "v".repeat(600));
     assert.deepEqual([put(), put()], [undefined, TOO_MANY], waitsFor);
     fixture.pass(10_000);
@@ -125,32 +123,31 @@ test("writes wait for space in arrival order, and only deletes overtake them", (
   const fixture = new Fixture();
   const waiter = fixture.waiter();
   const arrivedAtMs = fixture.clock.monotonicMs();
-  fixture.freeBytes = 500;
+  fixture.budget.pressure = 1.1;
   fixture.write(Put, "<large>".padEnd(1000), waiter);
   fixture.write(Put, "<small>");
   fixture.write(DeleteRange, "<delete>");
   fixture.pass(100);
   assert.deepEqual(fixture.proposed, ["<delete>"]);
-  fixture.freeBytes = 5000;
+  fixture.budget.pressure = 1;
   fixture.pass(10);
   assert.deepEqual(fixture.proposed, ["<delete>", "<large>", "<small>"]);
   assert.equal(waiter.proposedAtMs, arrivedAtMs, "the wait counts toward the latency");
   assert.deepEqual([fixture.errors, fixture.tasks.runningNames], [[], []]);
 });
 
-test("a write that waits for space fails after four seconds, or when the member stops", () => {
+test("a write that waits for space is proposed after three seconds, or fails when the member stops", () => {
   const fixture = new Fixture();
-  fixture.freeBytes = 0;
+  fixture.budget.pressure = 5;
   fixture.write(Put);
-  fixture.pass(3900);
+  fixture.pass(2900);
   fixture.write(Put);
-  assert.equal(fixture.errors.length, 0);
+  assert.equal(fixture.entries.length, 0);
   fixture.pass(200);
-  assert.deepEqual(fixture.errors, [Errors.NoSpace]);
   fixture.tasks.cancel();
-  assert.deepEqual(fixture.errors, [Errors.NoSpace, Errors.Stopped]);
+  assert.deepEqual(fixture.errors, [Errors.Stopped]);
   assert.equal(fixture.write(DeleteRange), Errors.Stopped);
-  assert.deepEqual(fixture.entries, []);
+  assert.equal(fixture.entries.length, 1);
 });
 
 test("flow control delays the writes beyond the minimum rate by the cube of the slowdown", () => {

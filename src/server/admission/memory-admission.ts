@@ -24,7 +24,6 @@ import { humanSize } from "../../base/human-size.ts";
 import { latin1 } from "../../base/latin1.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
-import { Column } from "../../state/accounting/prefix-tree.ts";
 import { decodeRangeEnd, type Mvcc } from "../../state/mvcc/mvcc.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { DeleteView, PutView, viewDelete, viewPut } from "../../wire/kv-requests.ts";
@@ -144,8 +143,6 @@ export class MemoryAdmission {
   maxEmptyLeases: number = Number.POSITIVE_INFINITY;
   /** The number of old revisions at which all puts are rejected while memory is exhausted. */
   #rejectAtRecords = 0;
-  /** The number of old revisions at the last tick on which memory was exhausted. */
-  #historyRecords = 0;
   readonly #deps: MemoryAdmissionDeps;
   readonly #putView = new PutView();
   readonly #deleteView = new DeleteView();
@@ -189,20 +186,6 @@ export class MemoryAdmission {
 
   /** Called on every tick. */
   update(): void {
-    this.#measureIfDue();
-    if (this.isExhausted) this.#countHistory();
-  }
-
-  /**
-   * Counts the old revisions. `spaceUsage` keeps one count per key prefix, and adding them up is
-   * too slow to do for every put.
-   */
-  #countHistory(): number {
-    this.#historyRecords = this.#deps.mvcc.spaceUsage.total(Column.HistoryRecords);
-    return this.#historyRecords;
-  }
-
-  #measureIfDue(): void {
     const { clock, memory, mvcc } = this.#deps;
     const nowMs = clock.monotonicMs();
     // Only writes make the index grow.
@@ -281,11 +264,15 @@ export class MemoryAdmission {
     this.isExhausted = isAbove(REJECTION_WATERMARK, wasExhausted);
     if (this.isExhausted && !wasExhausted) {
       // Let the history grow by another `allowedRecords` before updates are rejected too.
-      this.#rejectAtRecords = Math.max(this.#countHistory(), allowedRecords) + allowedRecords;
+      this.#rejectAtRecords = Math.max(this.#historyRecords, allowedRecords) + allowedRecords;
       log.warn("memory is full: new keys and leases are rejected", fields);
     } else if (wasExhausted && !this.isExhausted) {
       log.info("memory has recovered: new keys and leases are accepted", fields);
     }
+  }
+
+  get #historyRecords(): number {
+    return this.#deps.mvcc.spaceUsage.historyRecords;
   }
 
   /** True if puts will soon be rejected unless compaction is prioritized. */

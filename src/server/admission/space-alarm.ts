@@ -1,10 +1,11 @@
-// Raises the NOSPACE alarm through Raft, and disarms the alarms of removed members, which would
-// otherwise block all writes forever. etcd does not clear alarms when it applies a removal, so
-// disarming needs a separate log entry. At most one proposal to raise an alarm and one to disarm an
-// alarm are in flight, apart from those of `suspend`.
+// Raises the NOSPACE alarm through Raft, and disarms it when it is no longer needed. It also disarms
+// the alarms of removed members, which would otherwise block all writes forever. etcd does not clear
+// alarms when it applies a removal, so disarming needs a separate log entry.
 
 import type { Logger } from "../../base/log.ts";
-import { attempt, type Task, type TaskScope } from "../../io/task.ts";
+import { PeerError } from "../../io/peer-error.ts";
+import { all, attempt, type Task, type TaskScope } from "../../io/task.ts";
+import type { Raft } from "../../raft/raft.ts";
 import { idText } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -15,14 +16,23 @@ import {
   encodeAlarmRequest,
 } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
+import { callPeer, type PeerCaller } from "../peer-rpc.ts";
 import type { Waiter } from "../replication/proposals.ts";
 import { type InternalWriter, proposeInternal } from "./internal-write.ts";
+import type { SpaceBudget } from "./space-budget.ts";
 
-interface SpaceAlarmDeps {
+/**
+ * Clients can raise any number of alarms, for members that do not exist.
+ * @atLeast 8 The alarms of members that object must not crowd out the others.
+ */
+const MAX_CONCURRENT_DISARMS = 64;
+
+interface SpaceAlarmDeps extends PeerCaller {
   readonly log: Logger;
   readonly tasks: TaskScope;
-  readonly memberId: bigint;
-  readonly state: Pick<State, "alarms" | "members">;
+  readonly raft: Pick<Raft, "isLeader">;
+  readonly budget: Pick<SpaceBudget, "disarmBelowBytes">;
+  readonly state: Pick<State, "alarms" | "members" | "mvcc">;
   readonly admission: InternalWriter;
 }
 
@@ -42,10 +52,12 @@ export class SpaceAlarm {
   /**
    * Raises the alarm unless it is active, and then fails the request that exceeded the quota. The
    * response waits for the alarm because, as with etcd, a script that lists the alarms next must
-   * find it on any member.
+   * find it on any member. A request that is merely too large for the space that is left fails
+   * without an alarm.
    */
   raise(request?: Waiter): void {
-    if (!this.#isRaising && !this.#isActive) this.#deps.tasks.spawn("raise NOSPACE", this.#raise());
+    if (!this.#isRaising && !this.#isActive && this.#isNeeded)
+      this.#deps.tasks.spawn("raise NOSPACE", this.#raise());
     if (request === undefined) return;
     if (this.#isRaising) this.#rejected.push(request);
     else request.fail(Errors.NoSpace);
@@ -67,6 +79,54 @@ export class SpaceAlarm {
       this.#isRaising = false;
       for (const request of this.#rejected.splice(0)) request.fail(Errors.NoSpace);
     }
+  }
+
+  get #isNeeded(): boolean {
+    const { state, budget } = this.#deps;
+    return state.mvcc.spaceUsage.liveBytes >= budget.disarmBelowBytes;
+  }
+
+  /**
+   * Returns the NOSPACE alarms that this member sees no reason for. A follower considers only its
+   * own. The leader considers all, because a member that is down cannot disarm its alarm.
+   */
+  obsoleteAlarms(): AlarmMember[] {
+    const { state, raft, memberId } = this.#deps;
+    if (!this.#isActive || this.#isNeeded) return [];
+    return state.alarms
+      .list(AlarmType.NOSPACE)
+      .filter(({ memberID }) => raft.isLeader || memberID === memberId);
+  }
+
+  /** Disarms the `obsoleteAlarms` whose members do not object. Returns false if there are none. */
+  *disarmObsolete(timeoutMs: number): Task<boolean> {
+    const alarms = this.obsoleteAlarms().slice(0, MAX_CONCURRENT_DISARMS);
+    return (yield* all(alarms.map((alarm) => this.#disarmIfAgreed(alarm, timeoutMs)))).includes(
+      true,
+    );
+  }
+
+  *#disarmIfAgreed(alarm: AlarmMember, timeoutMs: number): Task<boolean> {
+    const { state, memberId, admission } = this.#deps;
+    const peer = state.members.find(alarm.memberID);
+    if (peer !== undefined && peer.id !== memberId) {
+      const response = yield* callPeer(this.#deps, {
+        peer,
+        method: "Retention",
+        request: {},
+        timeoutMs,
+      });
+      // An etcd member's alarm is about its file. A member that does not respond raises its alarm
+      // again if it still needs it.
+      const objects =
+        response instanceof PeerError
+          ? response.kind === "unsupported"
+          : state.mvcc.spaceUsage.liveBytes >= response.disarmBelowBytes;
+      if (objects) return false;
+    }
+    const body = encodeAlarmRequest({ ...alarm, action: AlarmAction.DEACTIVATE });
+    yield* proposeInternal(admission, RequestField.Alarm, body);
+    return true;
   }
 
   /** True if NOSPACE would reject a put that is proposed now, unless `suspend` is called first. */

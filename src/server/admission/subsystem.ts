@@ -16,9 +16,9 @@ import { FlowControl } from "./flow-control.ts";
 import type { InternalWriter } from "./internal-write.ts";
 import { MemoryAdmission, type ProcessMemory } from "./memory-admission.ts";
 import { PrefixQuotas } from "./prefix-quotas.ts";
-import { QuotaAdmission } from "./quota-admission.ts";
 import { RateLimiter } from "./rate-limiter.ts";
 import { SpaceAlarm } from "./space-alarm.ts";
+import { SpaceBudget } from "./space-budget.ts";
 import { Throttles } from "./throttles.ts";
 import { WriteQueue } from "./write-queue.ts";
 
@@ -26,7 +26,7 @@ export interface AdmissionSubsystem {
   /** The entry point for all requests. */
   readonly chain: Admission;
   readonly memory: MemoryAdmission;
-  readonly quota: QuotaAdmission;
+  readonly budget: SpaceBudget;
   readonly spaceAlarm: SpaceAlarm;
   readonly flowControl: FlowControl;
   readonly writeQueue: WriteQueue;
@@ -44,6 +44,7 @@ interface AdmissionSubsystemDeps {
   readonly clients: ClientTable;
   readonly watchScheduler: WatchScheduler;
   readonly processMemory: ProcessMemory | undefined;
+  readonly hasEtcdPeer: () => boolean;
   readonly compactionDebtBytes: () => number;
 }
 
@@ -59,8 +60,8 @@ export function createAdmission(
   const writer: InternalWriter = { writeInternal: (...write) => chain.writeInternal(...write) };
 
   const memory = new MemoryAdmission({ ...core, memory: deps.processMemory });
-  const spaceAlarm = new SpaceAlarm({ ...core, admission: writer });
-  const quota = new QuotaAdmission(core);
+  const budget = new SpaceBudget({ ...core, memory, hasEtcdPeer: deps.hasEtcdPeer });
+  const spaceAlarm = new SpaceAlarm({ ...core, admission: writer, budget });
   const flowControl = new FlowControl({
     ...core,
     compactionDebtBytes: deps.compactionDebtBytes,
@@ -69,10 +70,8 @@ export function createAdmission(
   const writeQueue = new WriteQueue({
     ...core,
     bulkWindow: new BulkWindow({ ...core, proposals, watchScheduler }),
-    status,
     proposals,
-    quotaAdmission: quota,
-    spaceAlarm,
+    budget,
     flowControl,
     // Delayed writes count as uncommitted, and must not cause others to be rejected.
     maxDelayedBytes: maxUncommittedBytes(options) / 4,
@@ -105,7 +104,7 @@ export function createAdmission(
   return {
     chain,
     memory,
-    quota,
+    budget,
     spaceAlarm,
     flowControl,
     writeQueue,

@@ -1,7 +1,7 @@
 // Holds the writes that must not be proposed yet, for one of three reasons:
 //
-//   no space       The write does not fit into the backend quota until a compaction has freed space
-//                  (quota-admission.ts). After `MAX_SPACE_WAIT_MS`, it is rejected with NOSPACE.
+//   no space       History has outgrown its budget (space-budget.ts), because compaction is behind.
+//                  The delay grows with the excess, up to `MAX_SPACE_WAIT_MS` at twice the budget.
 //   flow control   A member is falling behind (flow-control.ts), so writes beyond a minimum rate
 //                  are delayed. This never fails a write. It is proposed after `MAX_FLOW_WAIT_MS`
 //                  at the latest, or immediately if the queue is full.
@@ -25,18 +25,16 @@ import type { AuthInfo } from "../../state/auth/permissions.ts";
 import { Errors } from "../../wire/errors.ts";
 import type { Caller } from "../../wire/rpc.ts";
 import type { Proposals, Waiter } from "../replication/proposals.ts";
-import type { ServerMetrics } from "../server-metrics.ts";
 import type { BulkWindow } from "./bulk-window.ts";
 import type { FlowControl } from "./flow-control.ts";
-import type { QuotaAdmission } from "./quota-admission.ts";
-import type { SpaceAlarm } from "./space-alarm.ts";
+import type { SpaceBudget } from "./space-budget.ts";
 
 /** Maximum length of the queue. Further writes that need space are rejected immediately. */
 const MAX_WAITING_WRITES = 5000;
 /** How often to check the waiting writes. A compaction frees some space with each commit. */
 const RETRY_MS = 5;
 /** How long a write may wait for space. etcdctl times out after five seconds. */
-const MAX_SPACE_WAIT_MS = 4000;
+const MAX_SPACE_WAIT_MS = 3000;
 /** How long flow control may delay a write. It leaves most of a client's timeout for the rest. */
 const MAX_FLOW_WAIT_MS = 1000;
 /** The capacity of a token bucket, as time at its rate. It covers a long event-loop iteration. */
@@ -58,11 +56,8 @@ interface WaitingWrite {
 interface WriteQueueDeps {
   readonly clock: Clock;
   readonly tasks: TaskScope;
-  readonly metrics: Pick<ServerMetrics, "proposalsFailed">;
-  readonly status: { readonly hasLeader: boolean };
-  readonly proposals: Pick<Proposals, "propose" | "proposedBytes">;
-  readonly quotaAdmission: Pick<QuotaAdmission, "canPropose">;
-  readonly spaceAlarm: Pick<SpaceAlarm, "raise">;
+  readonly proposals: Pick<Proposals, "propose">;
+  readonly budget: Pick<SpaceBudget, "pressure">;
   readonly bulkWindow: Pick<BulkWindow, "isBulk" | "isOpen">;
   readonly flowControl: Pick<FlowControl, "slowdown" | "minBytesPerMs">;
   /** Flow control does not add writes to a queue of this size. */
@@ -108,7 +103,7 @@ export class WriteQueue {
   }
 
   get isWaitingForSpace(): boolean {
-    return this.#needsSpace(this.#bulk) || this.#needsSpace(this.#small);
+    return this.#length > 0 && this.#spaceDelayMs > 0;
   }
 
   /** Reports whether the request has to go through `add`. Call it once for each request. */
@@ -121,11 +116,11 @@ export class WriteQueue {
   ): boolean {
     const { flowControl, maxDelayedBytes } = this.#deps;
     const lane = this.#laneOf(entryBytes);
-    const fits = this.#fits(entryBytes, /* waitedMs */ 0);
+    const fits = this.#spaceDelayMs === 0;
     const isFirst = lane.writes.length === 0;
     if (fits && isFirst && flowControl.slowdown === 0 && this.#isOpen(lane)) return false;
     if (requestCostBytes(field, bytes, start, end) === 0) return false;
-    if (!fits || this.#needsSpace(lane)) return true;
+    if (!fits) return true;
     if (this.isFull || this.#sizeBytes + entryBytes > maxDelayedBytes) return false;
     return !isFirst || !this.#tryPass(lane, entryBytes, /* waitedMs */ 0);
   }
@@ -164,13 +159,9 @@ export class WriteQueue {
     return lane.tryTake(entryBytes, flowControl.minBytesPerMs, clock.monotonicMs());
   }
 
-  #fits(entryBytes: number, waitedMs: number): boolean {
-    const { quotaAdmission, proposals } = this.#deps;
-    return quotaAdmission.canPropose(proposals.proposedBytes + entryBytes, waitedMs);
-  }
-
-  #needsSpace({ writes: [first] }: Lane): boolean {
-    return first !== undefined && !this.#fits(first.entryBytes, /* waitedMs */ 0);
+  get #spaceDelayMs(): number {
+    const excess = this.#deps.budget.pressure - 1;
+    return excess > 0 ? MAX_SPACE_WAIT_MS * Math.min(1, excess) : 0;
   }
 
   *#drain(): Task {
@@ -190,11 +181,9 @@ export class WriteQueue {
     }
   }
 
-  /**
-   * Proposes or rejects a lane's first write. Returns false if it keeps waiting or there is none.
-   */
+  /** Proposes a lane's first write. Returns false if it keeps waiting or there is none. */
   #releaseFirst(lane: Lane): boolean {
-    const { clock, status, proposals, spaceAlarm, metrics } = this.#deps;
+    const { clock, proposals } = this.#deps;
     const first = lane.writes[0];
     if (first === undefined) return false;
     if (first.call?.isCanceled === true) {
@@ -203,20 +192,12 @@ export class WriteQueue {
     }
     const nowMs = clock.monotonicMs();
     const waitedMs = nowMs - first.arrivedAtMs;
-    // A write may exceed the quota after some time, but only if a leader can start a compaction.
-    const hasSpace = this.#fits(first.entryBytes, status.hasLeader ? waitedMs : 0);
-    const isDue = hasSpace
-      ? this.#tryPass(lane, first.entryBytes, waitedMs) || waitedMs >= MAX_FLOW_WAIT_MS
-      : waitedMs >= MAX_SPACE_WAIT_MS;
-    if (!isDue) return false;
+    if (waitedMs < this.#spaceDelayMs) return false;
+    if (!this.#tryPass(lane, first.entryBytes, waitedMs) && waitedMs < MAX_FLOW_WAIT_MS)
+      return false;
     this.waitedSeconds.add(waitedMs / 1000);
     const { field, request, waiter, authInfo, call, arrivedAtMs } = this.#takeFirst(lane);
-    if (hasSpace) {
-      proposals.propose(field, request, 0, request.length, waiter, authInfo, call, arrivedAtMs);
-    } else {
-      metrics.proposalsFailed.add();
-      spaceAlarm.raise(waiter);
-    }
+    proposals.propose(field, request, 0, request.length, waiter, authInfo, call, arrivedAtMs);
     return true;
   }
 

@@ -193,7 +193,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     fragmentBytes: options.maxRequestBytes + GRPC_OVERHEAD_BYTES,
     onWork: () => watchScheduler.wake(),
     // The watcher's client is likely to resume at this revision, so delay its compaction.
-    onUnsyncedRemoved: (nextRevision) => maintenance.scheduler.recordRead(nextRevision),
+    onUnsyncedRemoved: (nextRevision) => maintenance.scheduler.needs.recordRead(nextRevision - 1),
   });
   const watchScheduler: WatchScheduler = new WatchScheduler({
     ...core,
@@ -220,6 +220,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     clients: usage.clients,
     watchScheduler,
     processMemory: deps.memory,
+    hasEtcdPeer: () => peerStatus.hasEtcdPeer,
     compactionDebtBytes: () => maintenance.compactor.measureDebt(),
   });
   const leases = createLeases(core, { replication, writer, auth });
@@ -253,10 +254,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     admission,
     scrubber: integrity.scrubber,
     watch,
-    usage,
     events,
     pacer,
-    spareDiskBytes,
   });
   const backup = createBackup(
     { ...core, consistency, events, readyOrWait: replication.readyOrWait, peerStatus },

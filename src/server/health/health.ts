@@ -55,7 +55,6 @@ import type { MemberCore } from "../core.ts";
 import type { DiskHealthSubsystem } from "../disk/subsystem.ts";
 import type { ComparisonResult } from "../integrity/consistency-check.ts";
 import type { IntegritySubsystem } from "../integrity/subsystem.ts";
-import { estimateDefragmentedBytes } from "../maintenance/policy.ts";
 import type { MaintenanceSubsystem } from "../maintenance/subsystem.ts";
 import type { MemberOptions } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
@@ -103,7 +102,7 @@ interface BackupStatus {
 
 /** What the report covers. A subsystem's `report` returns its fields of `MemberReport`. */
 export interface HealthSources {
-  readonly admission: Pick<AdmissionSubsystem, "report" | "prefixQuotas" | "memory">;
+  readonly admission: Pick<AdmissionSubsystem, "report" | "prefixQuotas" | "memory" | "budget">;
   readonly diskHealth: Pick<DiskHealthSubsystem, "report" | "hang">;
   readonly placement: { report(): Pick<MemberReport, "leaderPriority" | "gaveUpLeadership"> };
   readonly integrity: Pick<IntegritySubsystem, "report" | "consistency" | "quarantine">;
@@ -523,7 +522,12 @@ export class Health {
       const { path: scope, usedBytes: used, totalBytes: limit, ageMs = 0 } = disk;
       // Only the data directory's file system has a time series.
       const growthPerMs = at === 0 ? timeSeries.trend("disk_used_bytes") : 0;
-      resources.push(evaluateResource({ kind: "disk", scope, used, limit, growthPerMs, ageMs }));
+      const resource = evaluateResource({ kind: "disk", scope, used, limit, growthPerMs, ageMs });
+      const { overflow } = this.#deps.admission.budget;
+      if (at === 0 && overflow !== "none" && resource.severity !== "CRITICAL") {
+        resource.severity = overflow === "full" ? "CRITICAL" : "WARNING";
+      }
+      resources.push(resource);
       const { inodes } = disk;
       if (
         inodes !== undefined &&
@@ -545,47 +549,30 @@ export class Health {
     return resources;
   }
 
-  /**
-   * Evaluates the usage of the backend quota. With auto-maintenance, old revisions are compacted
-   * before the quota fills, so only the current version of each key counts as used.
-   */
   #backendQuota(): Resource {
     const { usage, state } = this.#deps;
     const now = usage.currentSizes();
-    const compactsAllHistory = this.#compactsAllHistory;
     // If the store gets compacted, history does not accumulate, so project only the live data.
-    const isCompacted = compactsAllHistory || state.mvcc.compactRevision > 0;
+    const isCompacted = !state.quota.countsFile || state.mvcc.compactRevision > 0;
     const growthPerMs = isCompacted
       ? usage.timeSeries.liveBytesPerMs(now)
       : usage.timeSeries.inUseBytesPerMs(now);
     return evaluateResource({
       kind: "backend-quota",
-      used: compactsAllHistory ? this.#compactedBytes() : now.inUseBytes,
+      used: state.quota.usedBytes,
       limit: state.quota.quotaBytes,
       growthPerMs,
     });
-  }
-
-  get #compactsAllHistory(): boolean {
-    return this.#deps.options.autoMaintenance === "on";
-  }
-
-  /** Estimates the size of the database after a full compaction and a defragmentation. */
-  #compactedBytes(): number {
-    const { liveBytes, inUseBytes } = this.#deps.usage.currentSizes();
-    const recordCount = this.#deps.state.mvcc.index.liveCount;
-    const estimate = estimateDefragmentedBytes({ liveBytes, historyBytes: 0, recordCount });
-    return Math.min(inUseBytes, estimate);
   }
 
   #space(audience: Audience): SpaceObservation | undefined {
     const { quota, mvcc } = this.#deps.state;
     if (!Number.isFinite(quota.quotaBytes)) return undefined;
     return {
-      liveBytes: this.#compactedBytes(),
+      liveBytes: mvcc.spaceUsage.liveBytes,
       quotaBytes: quota.quotaBytes,
       largestPrefixes: audience === "admin" ? largestPrefixesText(mvcc.spaceUsage) : "",
-      reclaimsAutomatically: this.#compactsAllHistory,
+      reclaimsAutomatically: !quota.countsFile,
     };
   }
 

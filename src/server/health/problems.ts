@@ -18,6 +18,7 @@ import { pushAll } from "../../base/lists.ts";
 import { printable, shellWord } from "../../base/printable.ts";
 import type { PeerErrorKind } from "../../io/peer-error.ts";
 import { quorumOf } from "../../raft/quorum.ts";
+import { GUARANTEED_QUOTA_RATIO } from "../../state/accounting/quota.ts";
 import { idText } from "../../state/members.ts";
 import type {
   Certificate,
@@ -44,7 +45,6 @@ import {
   type Severity,
 } from "../../wire/problem-table.ts";
 import { ratesOf, selectorText, sumRejections } from "../admission/throttle-keys.ts";
-import { DISARM_WATERMARK } from "../maintenance/policy.ts";
 import { archiveProblems, backupProblems, lostBackupProblems } from "./backup-problems.ts";
 import { hungDiskProblems, slowDiskProblems } from "./disk-problems.ts";
 import { clockProblems, starvationProblems } from "./host-problems.ts";
@@ -503,7 +503,19 @@ function noSpaceProblems({ members, alarms, space }: Cluster): KnownProblem[] {
   if (space === undefined) return [{ ...problem, fixes: ["etcdctl reclaim"] }];
   const { liveBytes, quotaBytes, largestPrefixes, reclaimsAutomatically } = space;
   const live = `Live data takes ${usageText({ used: liveBytes, limit: quotaBytes, unit: "bytes" })}`;
-  if (liveBytes < DISARM_WATERMARK * quotaBytes) {
+  const withFullDisk = members.filter(
+    ({ id, report }) =>
+      alarms.some(({ memberID }) => memberID === id) &&
+      report?.resources.find(({ kind }) => kind === "disk")?.severity === "CRITICAL",
+  );
+  if (liveBytes < GUARANTEED_QUOTA_RATIO * quotaBytes) {
+    if (reclaimsAutomatically && withFullDisk.length > 0) {
+      problem.details.push(
+        `${live}, but its file is larger than the quota, and is about to fill the disk of ${namesOf(withFullDisk)}.`,
+        "Free some disk space there, or delete keys. The alarm then clears by itself.",
+      );
+      return [problem];
+    }
     problem.details.push(`${live}, so compaction and defragmentation can free enough space.`);
     problem.fixes.push("etcdctl reclaim");
     return [problem];

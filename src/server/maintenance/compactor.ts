@@ -27,7 +27,6 @@ import {
   type TaskScope,
   waitFor,
 } from "../../io/task.ts";
-import { Column } from "../../state/accounting/prefix-tree.ts";
 import type { CompactionJob } from "../../state/mvcc/compaction.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
@@ -35,6 +34,7 @@ import { dbSizeLogFields } from "../../storage/defragmentation.ts";
 import { Errors } from "../../wire/errors.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import type { RpcError } from "../../wire/status.ts";
+import type { SpaceBudget } from "../admission/space-budget.ts";
 import { type MemberOptions, scaleToMemory } from "../options.ts";
 
 /**
@@ -74,13 +74,10 @@ interface CompactorDeps {
   readonly log: Logger;
   readonly options: Pick<MemberOptions, "compactionSleepMs" | "memoryBytes">;
   readonly pacer: Pacer;
-  readonly state: Pick<State, "alarms" | "compaction" | "mvcc" | "quota">;
+  readonly state: Pick<State, "alarms" | "compaction" | "mvcc">;
   readonly backend: Backend;
   readonly debtAllowanceBytes: number;
-  /** Returns by how much the database file can grow before the disk is full. */
-  readonly spareDiskBytes: () => number;
-  /** Returns how many old revisions fit in memory. */
-  readonly maxHistoryRecords: () => number;
+  readonly budget: Pick<SpaceBudget, "tightest" | "pressure">;
   /** Reports whether writes are waiting for the space that compaction frees. */
   readonly hasWaitingWrites: () => boolean;
 }
@@ -96,8 +93,6 @@ export class Compactor {
   #commitAtBytes = 0;
   /** `Backend.writtenBytes` when the last commit that the compactor requested had ended. */
   #writtenAtCommitBytes = 0;
-  /** `Backend.writtenBytes` when the current job began. */
-  #writtenAtJobBytes = 0;
   /** The processed fraction of the current batch (--compaction-batch-limit). */
   #batchProgress = 0;
   #debtBytes = 0;
@@ -176,22 +171,11 @@ export class Compactor {
     });
   }
 
-  /**
-   * True if writes lack space or memory, or if the history that has accumulated during this job is
-   * larger than the space that is left. In the second case, the job has
-   * used up half of the free space that it began with.
-   */
+  /** True if writes lack space or memory, or if history has used up its budget. */
   get #isSpaceShort(): boolean {
-    const { state, backend, hasWaitingWrites, spareDiskBytes, maxHistoryRecords } = this.#deps;
-    const { spaceUsage } = state.mvcc;
+    const { state, hasWaitingWrites, budget } = this.#deps;
     if (hasWaitingWrites() || state.alarms.isActive(AlarmType.NOSPACE)) return true;
-    if (spaceUsage.total(Column.HistoryRecords) > maxHistoryRecords()) return true;
-    const addedBytes = Math.min(
-      spaceUsage.total(Column.HistoryBytes),
-      backend.writtenBytes - this.#writtenAtJobBytes,
-    );
-    const maxBytes = Math.min(state.quota.quotaBytes, backend.sizeBytes + spareDiskBytes());
-    return addedBytes > maxBytes - backend.sizeInUseBytes - backend.uncommittedBytes;
+    return state.mvcc.spaceUsage.historyBytes >= budget.tightest.maxBytes;
   }
 
   /** Returns the compaction debt in bytes. It is 0 while no compaction is scheduled. */
@@ -217,6 +201,7 @@ export class Compactor {
   readonly #isUrgent = (): boolean =>
     this.#expediteCount > 0 ||
     this.#debtBytes > this.#deps.debtAllowanceBytes ||
+    this.#deps.budget.pressure > 1 ||
     this.#deps.hasWaitingWrites();
 
   *#run(): Task {
@@ -244,7 +229,6 @@ export class Compactor {
     const { compaction } = state;
     const beganMs = clock.monotonicMs();
     const { deletedTotal } = compaction;
-    this.#writtenAtJobBytes = backend.writtenBytes;
     while (!job.isDone) {
       assert(compaction.current === job, "compactions run out of order", job.revision);
       // The hash deletes nothing, so it counts as falling behind only if the next compaction is

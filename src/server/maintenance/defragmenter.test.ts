@@ -4,6 +4,7 @@ import { startSingleMember } from "../../../test/simulation/test-cluster.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { Pacer } from "../../io/pacer.ts";
 import { sleep, TaskScope } from "../../io/task.ts";
+import { SpaceUsage } from "../../state/mvcc/space-usage.ts";
 import {
   decodeDeleteRangeResponse,
   decodePutResponse,
@@ -45,7 +46,8 @@ test("a snapshot that arrives during a defragmentation is compacted before the r
     quota: { quotaBytes: Infinity },
     raft: { commit: 1 },
     reads: { mayBeStale: false, readyOrWait: () => true },
-    mvcc: { compactRevision: 5 },
+    mvcc: { compactRevision: 5, spaceUsage: new SpaceUsage() },
+    compaction: { deletedBytes: 0 },
     compactor: {
       expedite(revision) {
         steps.push(`compact ${revision}`);

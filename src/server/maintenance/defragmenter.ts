@@ -18,16 +18,12 @@ import { Errors } from "../../wire/errors.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { awaitReadBarrier, type ReadBarrier } from "../replication/reads.ts";
 import type { Compactor } from "./compactor.ts";
+import { FILE_WATERMARK } from "./policy.ts";
 
 /** How long to wait for the leader's commit index. etcdctl's default timeout is 5 s. */
 const LEADER_TIMEOUT_MS = 2000;
 /** How often to check whether the committed entries have been applied. */
 const APPLY_POLL_MS = 10;
-/**
- * Above this fraction of the quota, a requested defragmentation also repacks partly empty pages, as
- * etcd's always does. Otherwise, deleting keys might not end a NOSPACE alarm.
- */
-const REPACK_WATERMARK = 0.8;
 
 interface DefragmenterDeps {
   readonly clock: Clock;
@@ -35,7 +31,8 @@ interface DefragmenterDeps {
   readonly pacer: Pacer;
   readonly raft: Pick<Raft, "commit">;
   readonly reads: Pick<ReadBarrier, "mayBeStale" | "readyOrWait">;
-  readonly mvcc: Pick<Mvcc, "compactRevision">;
+  readonly mvcc: Pick<Mvcc, "compactRevision" | "spaceUsage">;
+  readonly compaction: { readonly deletedBytes: number };
   readonly backend: Pick<
     Backend,
     "appliedIndex" | "replacementCount" | "sizeInUseBytes" | "uncommittedBytes" | "defragment"
@@ -45,14 +42,27 @@ interface DefragmenterDeps {
   readonly scrubber: { pauseDuring(work: Task): Task };
 }
 
-/** Only a defragmentation that a client has requested is urgent. */
-type Requester = "client" | "auto-maintenance";
+/** A client, whose request is urgent, or a rule of auto-maintenance. */
+type Requester = "client" | "shrink" | "repack";
 
 export class Defragmenter {
   readonly #deps: DefragmenterDeps;
+  /** The counters at the start of the last repack. */
+  #lastRepack: { readonly replacementCount: number; readonly deletedBytes: number } | undefined;
 
   constructor(deps: DefragmenterDeps) {
     this.#deps = deps;
+  }
+
+  /**
+   * An upper bound on what a repack can reclaim. Some sizes of values never fill their pages, so
+   * after a repack, only what has been deleted since counts, with its share of a half-empty page.
+   */
+  get fragmentedBytes(): number {
+    const { mvcc, backend, compaction } = this.#deps;
+    const unusedBytes = Math.max(0, backend.sizeInUseBytes - mvcc.spaceUsage.recordBytes);
+    if (this.#lastRepack?.replacementCount !== backend.replacementCount) return unusedBytes;
+    return Math.min(unusedBytes, 2 * (compaction.deletedBytes - this.#lastRepack.deletedBytes));
   }
 
   /** Defragments for a client. `done` receives an error only if the member stops first. */
@@ -98,14 +108,17 @@ export class Defragmenter {
   }
 
   *#compactAndShrink(requester: Requester): Task {
-    const { mvcc, compactor, backend, pacer, quota } = this.#deps;
+    const { mvcc, compaction, compactor, backend, pacer, quota } = this.#deps;
     const revision = mvcc.compactRevision;
     for (;;) {
       yield* compactor.expedite(revision);
       const { replacementCount } = backend;
       const pace = pacer.begin(/* isUrgent */ () => requester === "client");
       const usedBytes = backend.sizeInUseBytes + backend.uncommittedBytes;
-      const repacks = requester === "client" && usedBytes >= REPACK_WATERMARK * quota.quotaBytes;
+      const isNearQuota = usedBytes >= FILE_WATERMARK * quota.quotaBytes;
+      // etcd's defragmentation always repacks, and its users rely on that to end a NOSPACE alarm.
+      const repacks = requester === "repack" || (requester === "client" && isNearQuota);
+      if (repacks) this.#lastRepack = { replacementCount, deletedBytes: compaction.deletedBytes };
       yield* waitFor<null>((resume) => backend.defragment(resume, pace, repacks));
       // Start over if a snapshot has replaced the database meanwhile. If the leader had not
       // finished its compaction, the new database contains the compacted revisions again.

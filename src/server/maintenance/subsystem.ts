@@ -9,7 +9,6 @@ import type { MemberCore } from "../core.ts";
 import { debtAllowanceBytes } from "../options.ts";
 import type { ReplicationSubsystem } from "../replication/subsystem.ts";
 import type { EventLog } from "../usage/event-log.ts";
-import type { UsageMonitor } from "../usage/usage-monitor.ts";
 import { Compactor } from "./compactor.ts";
 import { Defragmenter } from "./defragmenter.ts";
 import { MaintenanceScheduler } from "./scheduler.ts";
@@ -23,13 +22,14 @@ export interface MaintenanceSubsystem {
 
 interface MaintenanceSubsystemDeps {
   readonly replication: Pick<ReplicationSubsystem, "reads">;
-  readonly admission: Pick<AdmissionSubsystem, "chain" | "memory" | "quota" | "writeQueue">;
+  readonly admission: Pick<
+    AdmissionSubsystem,
+    "chain" | "memory" | "budget" | "spaceAlarm" | "writeQueue"
+  >;
   readonly scrubber: { pauseDuring(work: Task): Task };
   readonly watch: WatchableStore;
-  readonly usage: UsageMonitor;
   readonly events: EventLog;
   readonly pacer: Pacer;
-  readonly spareDiskBytes: () => number;
 }
 
 export function createMaintenance(
@@ -37,13 +37,15 @@ export function createMaintenance(
   deps: MaintenanceSubsystemDeps,
 ): MaintenanceSubsystem {
   const { replication, pacer, scrubber } = deps;
-  const { chain, memory, quota, writeQueue } = deps.admission;
+  const { chain, memory, budget, spaceAlarm, writeQueue } = deps.admission;
+  // A member that is catching up can apply writes and their compaction in one batch. Their events
+  // must be sent first, or they would lack their previous values.
+  core.state.compaction.beforeSchedule = () => deps.watch.flush();
   const compactor = new Compactor({
     ...core,
     pacer,
     debtAllowanceBytes: debtAllowanceBytes(core.options, core.state.quota.quotaBytes),
-    spareDiskBytes: deps.spareDiskBytes,
-    maxHistoryRecords: () => memory.maxHistoryRecords,
+    budget,
     hasWaitingWrites: () => writeQueue.isWaitingForSpace || memory.needsCompaction,
   });
   const defragmenter = new Defragmenter({
@@ -51,6 +53,7 @@ export function createMaintenance(
     pacer,
     reads: replication.reads,
     quota: core.state.quota,
+    compaction: core.state.compaction,
     compactor,
     scrubber,
   });
@@ -60,9 +63,8 @@ export function createMaintenance(
     watch: deps.watch,
     admission: chain,
     eventLog: deps.events,
-    usage: deps.usage,
-    quotaAdmission: quota,
-    memory,
+    budget,
+    spaceAlarm,
   });
   return {
     compactor,

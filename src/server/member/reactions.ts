@@ -137,7 +137,9 @@ export class Reactions implements ApplyListener {
   quotaExceeded(waiter: Waiter | undefined): void {
     // A learner does not raise NOSPACE for entries that it merely replicates. The alarm is
     // cluster-wide, so a standby with a full quota would block writes on the voters.
-    if (waiter === undefined && this.#deps.raft.isLearner) return;
+    // Neither does a member that counts live data, because it may be replaying an old entry.
+    const { raft, state } = this.#deps;
+    if (waiter === undefined && (raft.isLearner || !state.quota.countsFile)) return;
     this.#deps.admission.spaceAlarm.raise(waiter);
   }
 

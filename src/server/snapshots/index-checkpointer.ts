@@ -45,7 +45,7 @@ const INTERVAL_MS = 10_000;
 const PAUSE_FACTOR = 50;
 /**
  * A checkpoint is also due when the tombstone journal exceeds this size per key, plus the size
- * threshold divided by `JOURNAL_THRESHOLD_DIVISOR`. The journal counts toward the backend quota.
+ * threshold divided by `JOURNAL_THRESHOLD_DIVISOR`.
  */
 const JOURNAL_BYTES_PER_KEY = 16;
 const JOURNAL_THRESHOLD_DIVISOR = 256;

@@ -122,8 +122,8 @@ export class UsageMonitor {
       atMs: clock.monotonicMs(),
       fileBytes: backend.sizeBytes,
       inUseBytes: backend.sizeInUseBytes,
-      liveBytes: spaceUsage.total(Column.LiveBytes),
-      historyBytes: spaceUsage.total(Column.HistoryBytes),
+      liveBytes: spaceUsage.liveBytes,
+      historyBytes: spaceUsage.historyBytes,
       revision: state.mvcc.currentRevision,
     };
   }

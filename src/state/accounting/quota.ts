@@ -1,12 +1,18 @@
-// The backend quota, and etcd's estimates of how much a request adds to the database. The file size
-// and the reclaimable space differ between members. When an entry is applied, these two values are
-// therefore allowed to affect the response, but never the replicated state.
+// The backend quota, and etcd's estimates of how much a request adds to the database.
+//
+// etcd compares the quota with the size of the database file, so free pages and old revisions can
+// exhaust it. With auto-maintenance, only live data counts (mvcc/space-usage.ts). The quota and the
+// file differ between members, so they may affect the response to an entry, but never the
+// replicated state.
 
 import { PutView, viewPut } from "../../wire/kv-requests.ts";
 import { OpField, TxnCursor, TxnPart } from "../../wire/txn-cursor.ts";
 
 /** @fixed Tests set the quota with its flag. */
 export const DEFAULT_QUOTA_BYTES: number = 2 * 1024 ** 3;
+
+/** With auto-maintenance, no write fails for space while live data is below this fraction. */
+export const GUARANTEED_QUOTA_RATIO = 0.9;
 
 /** etcd's leaseOverhead. */
 export const LEASE_COST_BYTES = 64;
@@ -17,20 +23,15 @@ export const PUT_OVERHEAD_BYTES = 256;
 export class Quota {
   /** Infinity means no quota. */
   readonly quotaBytes: number;
-  readonly #reclaimableBytes: () => number;
+  readonly #liveBytes: (() => number) | undefined;
   readonly #store: { readonly sizeBytes: number };
 
   /**
    * `quotaBytes` is `--quota-backend-bytes`: 0 selects the default, and a negative value disables
-   * the quota. `reclaimableBytes` returns the size of the part of the database file that
-   * auto-maintenance can reclaim, which does not count against the quota.
+   * the quota. Without `liveBytes`, the quota applies to the file.
    */
-  constructor(
-    quotaBytes: number,
-    store: { readonly sizeBytes: number },
-    reclaimableBytes: () => number = () => 0,
-  ) {
-    this.#reclaimableBytes = reclaimableBytes;
+  constructor(quotaBytes: number, store: { readonly sizeBytes: number }, liveBytes?: () => number) {
+    this.#liveBytes = liveBytes;
     if (quotaBytes < 0) this.quotaBytes = Number.POSITIVE_INFINITY;
     else this.quotaBytes = quotaBytes === 0 ? DEFAULT_QUOTA_BYTES : quotaBytes;
     this.#store = store;
@@ -41,14 +42,18 @@ export class Quota {
     return Number.isFinite(this.quotaBytes) ? this.quotaBytes : 0;
   }
 
+  get countsFile(): boolean {
+    return this.#liveBytes === undefined;
+  }
+
+  /** What counts against the quota. Admission control and health reports both use this value. */
+  get usedBytes(): number {
+    return this.#liveBytes?.() ?? this.#store.sizeBytes;
+  }
+
   /** Reports whether another `costBytes` fit within the quota. */
   isAvailable(costBytes: number): boolean {
-    const remainingBytes = this.quotaBytes - this.#store.sizeBytes;
-    return (
-      costBytes === 0 ||
-      costBytes < remainingBytes || // Fast path that avoids computing the reclaimable bytes.
-      costBytes < remainingBytes + this.#reclaimableBytes()
-    );
+    return costBytes === 0 || this.usedBytes + costBytes < this.quotaBytes;
   }
 }
 

@@ -152,6 +152,8 @@ export class Compaction {
   #requestedHashCount = 0;
   /** Reports whether this cluster is known to compare compaction hashes. The server sets it. */
   areHashesCompared: () => boolean = () => false;
+  /** Called while the history that is about to be compacted is still readable. */
+  beforeSchedule: () => void = () => {};
   /** Records deleted by all jobs, and their size. */
   deletedTotal = 0;
   deletedBytes = 0;
@@ -296,6 +298,7 @@ export class Compaction {
   }
 
   #addOrExtend(revision: number): void {
+    this.beforeSchedule();
     const needsHash = this.#needsHash(revision);
     // The first job is never extended, because frequent requests would keep it from finishing.
     const waiting = this.#jobs.length > 1 ? this.#jobs.at(-1) : undefined;
@@ -324,7 +327,7 @@ export class Compaction {
     const { spaceUsage, compactRevision } = this.#mvcc;
     return (
       revision - compactRevision <= ALWAYS_HASHED_REVISIONS &&
-      spaceUsage.total(Column.LiveBytes) <= ALWAYS_HASHED_LIVE_BYTES
+      spaceUsage.liveBytes <= ALWAYS_HASHED_LIVE_BYTES
     );
   }
 

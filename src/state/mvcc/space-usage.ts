@@ -55,6 +55,10 @@ export class SpaceUsage {
   readonly tree: PrefixTree;
   /** The number of slots ever used. `sizeOf` and `nodeOf` accept any slot below it. */
   slotCount = 0;
+  /** The totals of these three columns, which admission control reads for every write. */
+  liveBytes = 0;
+  historyBytes = 0;
+  historyRecords = 0;
   readonly #blocks: Block[] = [];
   readonly #trackedPrefixes: readonly string[];
 
@@ -116,11 +120,10 @@ export class SpaceUsage {
     const sizeBytes = REVISION_BYTES + valueBytes;
     const previousBytes = sizes[at]!;
     sizes[at] = sizeBytes;
-    counters[row + Column.LiveBytes]! += sizeBytes - previousBytes;
+    this.#addLive(row, sizeBytes - previousBytes);
     counters[row + Column.WrittenBytes]! += sizeBytes;
     if (previousBytes > 0) {
-      counters[row + Column.HistoryBytes]! += previousBytes;
-      counters[row + Column.HistoryRecords]!++;
+      this.#addHistory(row, previousBytes, 1);
       counters[row + Column.Updates]!++;
       return;
     }
@@ -152,12 +155,11 @@ export class SpaceUsage {
     const { counters } = this.tree;
     const previousBytes = sizes[at]!;
     sizes[at] = REVISION_BYTES + valueBytes;
-    counters[row + Column.LiveBytes]! += REVISION_BYTES + valueBytes - previousBytes;
+    this.#addLive(row, REVISION_BYTES + valueBytes - previousBytes);
     if (previousBytes === 0) {
       counters[row + Column.Keys]!++;
     } else {
-      counters[row + Column.HistoryBytes]! += previousBytes;
-      counters[row + Column.HistoryRecords]!++;
+      this.#addHistory(row, previousBytes, 1);
     }
   }
 
@@ -165,8 +167,7 @@ export class SpaceUsage {
   countCompactedRecord(slot: number, tombstone: boolean, sizeBytes: number): void {
     const row = this.nodeOf(slot) * COLUMN_COUNT;
     const { counters } = this.tree;
-    counters[row + Column.HistoryBytes]! -= sizeBytes;
-    counters[row + Column.HistoryRecords]!--;
+    this.#addHistory(row, -sizeBytes, -1);
     if (tombstone) counters[row + Column.Tombstones]!--;
   }
 
@@ -186,6 +187,9 @@ export class SpaceUsage {
       const at = node * CONTENT_COLUMNS;
       this.tree.counters.set(content.slice(at, at + CONTENT_COLUMNS), node * COLUMN_COUNT);
     }
+    this.liveBytes = this.total(Column.LiveBytes);
+    this.historyBytes = this.total(Column.HistoryBytes);
+    this.historyRecords = this.total(Column.HistoryRecords);
     for (const prefix of this.#trackedPrefixes) this.tree.pin(prefix);
   }
 
@@ -207,7 +211,7 @@ export class SpaceUsage {
 
   /** The size of all records, both live and history. */
   get recordBytes(): number {
-    return this.total(Column.LiveBytes) + this.total(Column.HistoryBytes);
+    return this.liveBytes + this.historyBytes;
   }
 
   #countTombstone(slot: number, row: number, valueBytes: number): void {
@@ -218,12 +222,23 @@ export class SpaceUsage {
     sizes[at] = 0;
     if (previousBytes > 0) {
       counters[row + Column.Keys]!--;
-      counters[row + Column.HistoryRecords]!++;
+      this.#addLive(row, -previousBytes);
+      this.#addHistory(row, previousBytes, 1);
     }
-    counters[row + Column.LiveBytes]! -= previousBytes;
-    counters[row + Column.HistoryBytes]! += previousBytes + TOMBSTONE_KEY_BYTES + valueBytes;
-    counters[row + Column.HistoryRecords]!++;
+    this.#addHistory(row, TOMBSTONE_KEY_BYTES + valueBytes, 1);
     counters[row + Column.Tombstones]!++;
+  }
+
+  #addLive(row: number, bytes: number): void {
+    this.tree.counters[row + Column.LiveBytes]! += bytes;
+    this.liveBytes += bytes;
+  }
+
+  #addHistory(row: number, bytes: number, records: number): void {
+    this.tree.counters[row + Column.HistoryBytes]! += bytes;
+    this.tree.counters[row + Column.HistoryRecords]! += records;
+    this.historyBytes += bytes;
+    this.historyRecords += records;
   }
 
   /**

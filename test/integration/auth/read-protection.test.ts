@@ -3,8 +3,6 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { retentionResponse } from "../../../src/server/maintenance/auto-maintenance.ts";
-import type { IncomingCall } from "../../../src/server/peer-rpc.ts";
 import {
   encodePutRequest,
   encodeRangeRequest,
@@ -39,20 +37,23 @@ const READS: Record<string, Read> = {
 
 /** Asserts what the member tells a leader that is about to compact. */
 function assertNeeds({ served }: AuthFeature, revision: number): void {
-  let response: unknown;
-  const call = { respond: (sent) => void (response = sent) } as IncomingCall<"Retention">;
-  served.member.maintenance.handleRetention(call);
-  assert.deepEqual(response, retentionResponse({ revision, watched: Number.POSITIVE_INFINITY }));
+  assert.equal(served.member.maintenance.needs.report().neededRevision, revision);
 }
 
 for (const [name, read] of Object.entries(READS)) {
   test(`a ${name} protects its revision only if it is permitted and the revision exists`, () => {
     const member = startMemberWithAuth();
     member.mustCall("ann", Paths.KV.Put, encodePutRequest({ key: bytes("a") }));
+    member.mustCall("ann", Paths.KV.Put, encodePutRequest({ key: bytes("a") }));
+    // Let both writes leave the window, while keeping the token in use.
+    for (let minute = 0; minute < 6; minute++) {
+      member.run(60_000);
+      READS["Range"]!(member, bytes("a"), 0);
+    }
     read(member, bytes("a"), 2 ** 60);
-    assertNeeds(member, Number.POSITIVE_INFINITY);
+    assertNeeds(member, 3);
     read(member, bytes("forbidden"), 1);
-    assertNeeds(member, Number.POSITIVE_INFINITY);
+    assertNeeds(member, 3);
     read(member, bytes("a"), 2);
     assertNeeds(member, 2);
   });

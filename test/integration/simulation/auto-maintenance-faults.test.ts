@@ -1,6 +1,6 @@
 // Tests auto-maintenance under adverse conditions: a leader failure during an action, a member that
-// is down when it should defragment, a cron job doing the same work, a watcher that blocks
-// compaction for days, and live data above the quota.
+// is down when it should defragment, a cron job doing the same work, and a watcher that blocks
+// compaction for days.
 
 // @nightly because it is too slow for the time budget of `.ci/run`.
 
@@ -19,7 +19,6 @@ import { countActions } from "./growth-workload.ts";
 const MIB = 1024 ** 2;
 const HOUR_MS = 3600_000;
 const DAY_MS = 24 * HOUR_MS;
-const TIMEOUT_MS = 600_000;
 const VALUE_BYTES = 600;
 const KEYS = 40;
 const OPTIONS = autoMaintenanceOptions(MIB);
@@ -146,7 +145,7 @@ function stalledWatcher(member: Member) {
   return watcher;
 }
 
-test("a watcher that blocks compaction for days is reported and misses no events", () => {
+test("a watcher that blocks compaction for days misses no events", () => {
   const cluster = startedCluster(34, 1);
   const member = awaitLeader(cluster);
   const watcher = stalledWatcher(member);
@@ -155,14 +154,6 @@ test("a watcher that blocks compaction for days is reported and misses no events
     cluster.world.runFor(HOUR_MS);
   }
   cluster.world.runFor(3 * DAY_MS);
-  const warnings = member.maintenance.auto.events.filter(({ action }) => action === "warn");
-  const expected = new RegExp(
-    `a watcher still needs history from revision ${watcher.firstUnreadRevision}`,
-  );
-  assert.ok(
-    warnings.length >= 3 && warnings.every(({ reason }) => expected.test(reason)),
-    `${warnings}`,
-  );
   assert.ok(member.mvcc.compactRevision < watcher.firstUnreadRevision);
   watcher.resume();
   cluster.world.runFor(HOUR_MS);
@@ -185,31 +176,4 @@ test("a watcher that is stalled for days does not block writes", () => {
   cluster.world.runFor(HOUR_MS);
   assert.ok(watcher.isCanceled, "the watcher was not canceled");
   assertMaintained(cluster);
-});
-
-test("if live data exceeds the quota, puts are rejected and a warning names the largest prefixes", () => {
-  const cluster = startedCluster(35, 1);
-  const member = awaitLeader(cluster);
-  for (let i = 0; i < 500; i++) cluster.put(member, `/big/${i}`, "v".repeat(VALUE_BYTES));
-  for (let i = 0; i < 100; i++) cluster.put(member, `/small/${i}`, "v".repeat(100));
-  assert.ok(cluster.awaitResponses());
-  cluster.crash(1);
-  const restarted = cluster.start(1, { quotaBackendBytes: MIB / 8 });
-  assert.ok(cluster.awaitReady());
-  awaitLeader(cluster);
-  // Wait until the replayed entries are on disk.
-  cluster.world.runFor(1000);
-  cluster.put(restarted, "/big/more", "v");
-  assert.ok(cluster.awaitResponses());
-  assert.match(cluster.failures.at(-1)!, /database space exceeded/);
-  assert.ok(cluster.world.runUntil(() => restarted.maintenance.auto.events.length > 0, TIMEOUT_MS));
-  cluster.world.runFor(HOUR_MS);
-  const warnings = restarted.maintenance.auto.events.filter(({ action }) => action === "warn");
-  assert.ok(warnings.length > 0);
-  for (const { reason } of warnings) {
-    assert.match(
-      reason,
-      /by live data, which compaction cannot reclaim: \/big\/ \(.*, \/small\/ \(/,
-    );
-  }
 });

@@ -64,6 +64,6 @@ test("observe mode reports actions without performing them", () => {
   const [member] = run.cluster.running;
   const { events } = member!.maintenance.auto;
   assert.ok(events.some(({ action, result }) => action === "compact" && result === "observed"));
-  assert.ok(events.every(({ result }) => result === "observed" || result === "logged"));
+  assert.ok(events.every(({ result }) => result === "observed"));
   assert.equal(member!.mvcc.compactRevision, -1);
 });

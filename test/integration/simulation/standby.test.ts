@@ -4,7 +4,6 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Raft } from "../../../src/raft/raft.ts";
 import { FollowerLagMeter } from "../../../src/server/health/follower-lag.ts";
-import { queryRetention } from "../../../src/server/maintenance/auto-maintenance.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
 import { autoMaintenanceOptions } from "../../simulation/member-options.ts";
 import { addStandby } from "../../simulation/restoring.ts";
@@ -109,17 +108,7 @@ for (const [name, inject] of Object.entries(FAULTS)) {
     assert.deepEqual(cluster.failures, []);
     assert.ok(longestMs < 100, `a write took ${longestMs} ms`);
 
-    const { clock } = world.machine(1n);
-    const query = {
-      clock,
-      network: world.network.networkOf(1n)!,
-      clusterId: leader.clusterId,
-      memberId: leader.id,
-      members: leader.members.all(),
-      timeoutMs: 1000,
-      unreachableSinceMs: new Map(),
-    };
-    assert.equal(runTask(queryRetention(query), world).unknownReason, null);
+    assert.ok(runTask(leader.maintenance.needs.query(1000), world).isComplete);
 
     const startMs = world.schedule.nowMs;
     leader.leadership.move(cluster.member(2).id, () => {});

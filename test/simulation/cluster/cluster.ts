@@ -104,7 +104,7 @@ export class SimCluster implements NodeObserver {
     }
     const shared = memberOptions(plan.options);
     this.oracle = new Oracle(() => this.world.nowMs, minLeaseTtlSeconds(shared));
-    this.oracle.hasQuota = plan.options.autoMaintenance === "on";
+    if (plan.hasLargeValues) this.oracle.quotaBytes = plan.options.quotaBackendBytes!;
     for (let number = 1; number <= plan.memberCount; number++) {
       this.addNode(this.optionsFor(number));
     }

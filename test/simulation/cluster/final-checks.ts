@@ -9,6 +9,7 @@ import { isRecordKept, KeepSet } from "../../../src/state/mvcc/hash.ts";
 import { ALL_RECORDS, Records } from "../../../src/storage/local-record-table.ts";
 import { snapshotRecordsSteps, validSnapshots } from "../../../src/storage/wal/read-log.ts";
 import {
+  encodeDeleteRangeRequest,
   encodePutRequest,
   encodeRangeRequest,
 } from "../../../src/wire/generated/messages/rpc-kv.ts";
@@ -72,10 +73,9 @@ export function recover(cluster: SimCluster, mayLoseMinority = true): boolean {
   awaitJoined(cluster, RECOVERY_LIMIT_MS);
   awaitRemoved(cluster);
   awaitRepair(cluster);
-  const hasQuota = plan.options.autoMaintenance === "on";
-  if (hasQuota) for (const node of cluster.nodes) liftQuota(node);
-  if (hasQuota || plan.operations.includes("edgeCases")) restartAll(cluster);
+  if (plan.operations.includes("edgeCases")) restartAll(cluster);
   removeThrottles(cluster, RECOVERY_LIMIT_MS);
+  deleteExcessData(cluster);
   checkLiveness(cluster);
   return true;
 }
@@ -98,9 +98,17 @@ function awaitRepair(cluster: SimCluster): void {
   });
 }
 
-/** Lifts the quota at the next restart, because live data from large values may have filled it. */
-function liftQuota(node: SimNode): void {
-  node.options = { ...node.options, quotaBackendBytes: 0 };
+/** Deletes keys if they fill the quota. That must be all that an operator has to do. */
+function deleteExcessData(cluster: SimCluster): void {
+  const { oracle, world } = cluster;
+  const client = new SimClient(0, cluster, world.random.fork("cleanup"));
+  const request = encodeDeleteRangeRequest({ key: bytes("k"), rangeEnd: bytes("l") });
+  for (let ms = 0; ms < RECOVERY_LIMIT_MS; ms += RETRY_MS) {
+    if (oracle.liveBytes.at(-1)! < 0.85 * oracle.quotaBytes) return;
+    client.node = cluster.leader ?? client.node;
+    client.send("free space", "/etcdserverpb.KV/DeleteRange", request, () => {});
+    cluster.runFor(RETRY_MS);
+  }
 }
 
 /** Restarts every member, to verify that each can recover from its data directory. */

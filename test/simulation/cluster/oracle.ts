@@ -12,8 +12,9 @@
 import type { Entry } from "../../../src/raft/ready.ts";
 import { EntryType } from "../../../src/raft/ready.ts";
 import type { AuthStore } from "../../../src/state/auth/auth-store.ts";
+import { REVISION_BYTES } from "../../../src/storage/schema.ts";
 import { Errors } from "../../../src/wire/errors.ts";
-import type { KeyValue } from "../../../src/wire/generated/messages/kv.ts";
+import { type KeyValue, sizeKeyValue } from "../../../src/wire/generated/messages/kv.ts";
 import { decodeCompactionEntry } from "../../../src/wire/generated/messages/quorate.ts";
 import {
   type DeleteRangeResponseInit,
@@ -72,8 +73,10 @@ interface Committed {
 
 export class Oracle {
   readonly model: Model = new Model();
-  /** True if the run has a small backend quota, so writes may fail with NOSPACE. */
-  hasQuota = false;
+  /** Finite if the run has a small backend quota, so that writes may fail with NOSPACE. */
+  quotaBytes: number = Infinity;
+  /** The size of the live data after each revision. */
+  readonly liveBytes: number[] = [0, 0];
   /** All changes in revision order, for checking watchers. */
   readonly changes: Change[] = [];
   /** The entry with index n is at position n − 1. */
@@ -299,6 +302,9 @@ export class Oracle {
       if (keyValue === undefined) this.#latest.delete(key);
       else this.#latest.set(key, keyValue);
     }
+    if (records.length === 0 || this.quotaBytes === Infinity) return;
+    const sizes = [...this.#latest.values()].map((kv) => REVISION_BYTES + sizeKeyValue(kv));
+    this.liveBytes[this.revision] = sizes.reduce((sum, bytes) => sum + bytes, 0);
   }
 }
 

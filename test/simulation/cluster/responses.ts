@@ -111,8 +111,8 @@ export function checkResponse(
     checkQuotaError(sent, response);
     return;
   }
-  // NOSPACE depends on each member's file size, and can be returned before or after the write.
-  if (response === Errors.NoSpace && oracle.hasQuota) return;
+  // This error can come before or after the write. The model covers the rejections by an alarm.
+  if (response === Errors.NoSpace && mayExceedQuota(oracle, sent)) return;
   // Members, users and roles are compared at the end of the run.
   if (/^\/etcdserverpb\.(Cluster|Auth)\//.test(sent.path)) return;
   if (sent.path === "/etcdserverpb.Maintenance/Downgrade") return;
@@ -143,6 +143,12 @@ export function checkResponse(
 /** Under a shrunk limit, a transaction's response may be dropped. Its writes must still apply. */
 function mayExceedReadLimit({ field, error }: Expected): boolean {
   return field === RequestField.Txn && error === null && MAX_TXN_READ_BYTES < MAX_TXN_RESULT_BYTES;
+}
+
+/** Reports whether live data and the request have reached 90% of the quota during the call. */
+function mayExceedQuota(oracle: Oracle, { revisionBefore, request }: SentRequest): boolean {
+  const maxBytes = 0.9 * oracle.quotaBytes - request.length;
+  return oracle.liveBytes.slice(revisionBefore).some((bytes) => bytes >= maxBytes);
 }
 
 /** A prefix quota may reject a put only if the usage plus all puts in flight reaches the limit. */

@@ -14,7 +14,7 @@ export const ChecksumsRequest_DESCRIPTOR: MessageDescriptor<ChecksumsRequest, Ch
 export const Checksum_DESCRIPTOR: MessageDescriptor<Checksum, ChecksumInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.Checksum", "proto3", "index:1i revision:2i fingerprint:3i");
 export const ChecksumsResponse_DESCRIPTOR: MessageDescriptor<ChecksumsResponse, ChecksumsResponseInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.ChecksumsResponse", "proto3", "format:1w samples:2m* restored:3m quarantined:4t unverified_copies:5U* disputed_by:6U*", () => [Checksum_DESCRIPTOR, Checksum_DESCRIPTOR]);
 export const RetentionRequest_DESCRIPTOR: MessageDescriptor<RetentionRequest, RetentionRequestInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.RetentionRequest", "proto3");
-export const RetentionResponse_DESCRIPTOR: MessageDescriptor<RetentionResponse, RetentionResponseInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.RetentionResponse", "proto3", "needed_revision:1i watched_revision:2i");
+export const RetentionResponse_DESCRIPTOR: MessageDescriptor<RetentionResponse, RetentionResponseInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.RetentionResponse", "proto3", "needed_revision:1i watched_revision:2i disarm_below_bytes:3i");
 export const PressureRequest_DESCRIPTOR: MessageDescriptor<PressureRequest, PressureRequestInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.PressureRequest", "proto3", "pressure_permille:1w");
 export const PressureResponse_DESCRIPTOR: MessageDescriptor<PressureResponse, PressureResponseInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.PressureResponse", "proto3");
 export const StartRepairRequest_DESCRIPTOR: MessageDescriptor<StartRepairRequest, StartRepairRequestInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.StartRepairRequest", "proto3");
@@ -273,11 +273,13 @@ export function encodeRetentionRequest(m: RetentionRequestInit): Uint8Array {
 export interface RetentionResponse {
   neededRevision: number;
   watchedRevision: number;
+  disarmBelowBytes: number;
 }
 
 export interface RetentionResponseInit {
   readonly neededRevision?: number | undefined;
   readonly watchedRevision?: number | undefined;
+  readonly disarmBelowBytes?: number | undefined;
 }
 
 export function newRetentionResponse(): RetentionResponse {

@@ -1,0 +1,149 @@
+// How much history (old revisions) fits on this member. Only live data counts against the quota
+// (state/accounting/quota.ts), so history gets what is left of the tightest of these budgets:
+//
+//   quota    the quota minus live data
+//   disk     a quarter of the space that live data and the WAL leave. History can take twice its
+//            size in pages, and a member that catches up needs space for a second database.
+//   file     what keeps the pages in use below the quota. It applies only while some member
+//            compares its quota with its file, as etcd does.
+//   memory   the old revisions that the key index can hold
+//
+// Auto-maintenance compacts before history reaches its budget (maintenance/policy.ts). If it falls
+// behind, writes are delayed (write-queue.ts), but never rejected.
+
+import type { Disk } from "../../io/io.ts";
+import type { Raft } from "../../raft/raft.ts";
+import { GUARANTEED_QUOTA_RATIO } from "../../state/accounting/quota.ts";
+import type { State } from "../../state/state.ts";
+import type { Backend } from "../../storage/backend.ts";
+import type { DataDir } from "../../storage/data-dir.ts";
+import { SEGMENT_BYTES } from "../../storage/wal/segment.ts";
+import type { Wal } from "../../storage/wal/wal.ts";
+import type { MemberOptions } from "../options.ts";
+import type { MemoryAdmission } from "./memory-admission.ts";
+
+/** The share of the quota that history gets in any case, so that paged lists keep working. */
+const MIN_HISTORY_RATIO = 0.05;
+/**
+ * The files of a busy WAL with the default --max-wals, including the preallocated one.
+ * @fixed It follows from the interval between log snapshots.
+ */
+const PEAK_WAL_SEGMENTS = 7;
+
+export interface HistoryBudget {
+  readonly kind: "quota" | "disk" | "file" | "memory";
+  /** Positive. Infinity if nothing limits history. */
+  readonly maxBytes: number;
+}
+
+/**
+ * Whether live data is filling the disk with pages that etcd's quota would have rejected. Operators
+ * size their disks by the quota, so at "full" the member rejects writes instead of exiting.
+ */
+export type Overflow = "none" | "nearly full" | "full";
+
+interface SpaceBudgetDeps {
+  readonly options: Pick<MemberOptions, "autoMaintenance" | "autoCompaction" | "walSegmentBytes">;
+  readonly state: Pick<State, "mvcc" | "quota">;
+  readonly raft: Pick<Raft, "isLearner">;
+  readonly backend: Backend;
+  readonly wal: Pick<Wal, "segments">;
+  readonly disk: Pick<Disk, "freeBytes">;
+  readonly dataDir: Pick<DataDir, "snapDirectory" | "walDirectory">;
+  readonly memory: Pick<MemoryAdmission, "maxHistoryRecords" | "isExhausted">;
+  readonly hasEtcdPeer: () => boolean;
+}
+
+export class SpaceBudget {
+  overflow: Overflow = "none";
+  /** True if the file's free pages do harm, because the WAL needs the space or etcd counts them. */
+  mustShrink = false;
+  readonly #deps: SpaceBudgetDeps;
+  #diskBytes = Number.POSITIVE_INFINITY;
+  #fileBytes = Number.POSITIVE_INFINITY;
+
+  constructor(deps: SpaceBudgetDeps) {
+    this.#deps = deps;
+  }
+
+  /** Updates everything that depends on pages or on the disk. It makes two system calls. */
+  measure(): void {
+    const { options, state, backend, wal, disk, dataDir, hasEtcdPeer } = this.#deps;
+    const { historyBytes } = state.mvcc.spaceUsage;
+    const { quotaBytes, countsFile } = state.quota;
+    const segmentBytes = options.walSegmentBytes ?? SEGMENT_BYTES;
+    const freeBytes = disk.freeBytes(dataDir.snapDirectory);
+    const hasSeparateWal =
+      Math.abs(disk.freeBytes(dataDir.walDirectory) - freeBytes) > segmentBytes;
+    const missingSegments = hasSeparateWal ? 0 : PEAK_WAL_SEGMENTS - wal.segments.length;
+    const reservedBytes = Math.max(1, missingSegments) * segmentBytes;
+    // History that fills its pages poorly inflates this value, which tightens the budgets as needed.
+    const otherBytes = backend.sizeInUseBytes + backend.uncommittedBytes - historyBytes;
+    const leftBytes = backend.sizeBytes + freeBytes - otherBytes;
+    // Discarding less than half a segment would not save a disk that something else is filling.
+    this.#diskBytes = Math.max(
+      segmentBytes / 2,
+      (leftBytes - backend.pinnedBytes - reservedBytes) / 4,
+    );
+
+    const isFileCounted = countsFile || hasEtcdPeer();
+    this.#fileBytes = isFileCounted
+      ? this.#withMinimum(GUARANTEED_QUOTA_RATIO * quotaBytes - otherBytes)
+      : Number.POSITIVE_INFINITY;
+    this.mustShrink =
+      freeBytes < reservedBytes || (isFileCounted && backend.sizeBytes > quotaBytes);
+
+    if (otherBytes > quotaBytes && leftBytes < 2 * segmentBytes) this.overflow = "full";
+    else if (otherBytes > GUARANTEED_QUOTA_RATIO * quotaBytes && leftBytes < 4 * segmentBytes) {
+      this.overflow = "nearly full";
+    } else this.overflow = "none";
+  }
+
+  get tightest(): HistoryBudget {
+    const budgets: HistoryBudget[] = [
+      { kind: "quota", maxBytes: this.#quotaBytes },
+      { kind: "disk", maxBytes: this.#diskBytes },
+      { kind: "file", maxBytes: this.#fileBytes },
+      { kind: "memory", maxBytes: this.#memoryBytes },
+    ];
+    return budgets.reduce((left, right) => (right.maxBytes < left.maxBytes ? right : left));
+  }
+
+  /** Like `tightest`, without allocating, and without memory, which has its own admission. */
+  get maxHistoryBytes(): number {
+    return Math.min(this.#quotaBytes, this.#diskBytes, this.#fileBytes);
+  }
+
+  /** History as a multiple of `maxHistoryBytes`, or 0 if auto-maintenance will not reduce it. */
+  get pressure(): number {
+    const { mvcc, quota } = this.#deps.state;
+    return quota.countsFile ? 0 : mvcc.spaceUsage.historyBytes / this.maxHistoryBytes;
+  }
+
+  /** The live data below which this member does not need a NOSPACE alarm; 0 if it always does. */
+  get disarmBelowBytes(): number {
+    const { countsFile, quotaBytes } = this.#deps.state.quota;
+    if (countsFile || this.overflow === "full") return 0;
+    return Math.min(Math.ceil(GUARANTEED_QUOTA_RATIO * quotaBytes), Number.MAX_SAFE_INTEGER);
+  }
+
+  get #quotaBytes(): number {
+    const { state, raft } = this.#deps;
+    // A standby's quota must not cost the voters their history.
+    if (raft.isLearner) return Number.POSITIVE_INFINITY;
+    return this.#withMinimum(state.quota.quotaBytes - state.mvcc.spaceUsage.liveBytes);
+  }
+
+  get #memoryBytes(): number {
+    const { state, memory, options } = this.#deps;
+    const { historyBytes, historyRecords } = state.mvcc.spaceUsage;
+    // Memory that is merely high is no reason to override the operator's retention.
+    const isRetained = options.autoCompaction !== undefined && !memory.isExhausted;
+    if (isRetained || historyRecords === 0) return Number.POSITIVE_INFINITY;
+    return (historyBytes * memory.maxHistoryRecords) / historyRecords;
+  }
+
+  #withMinimum(historyBytes: number): number {
+    return Math.max(historyBytes, MIN_HISTORY_RATIO * this.#deps.state.quota.quotaBytes);
+  }
+}

@@ -1,0 +1,46 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { AppliedState } from "../../../test/model/applied-state.ts";
+import { SimRandom } from "../../../test/simulation/sim-random.ts";
+import { withSmallLimits } from "../../../test/support/limits.ts";
+import { Job } from "../../base/job.ts";
+import { findHistoryCut } from "./history-size.ts";
+
+function freedBy(applied: AppliedState, revision: number): number {
+  const copy = applied.restarted();
+  copy.compact(revision);
+  copy.finishCompaction();
+  return applied.state.mvcc.spaceUsage.historyBytes - copy.state.mvcc.spaceUsage.historyBytes;
+}
+
+test("a few large revisions before many small ones are cut by their size", () => {
+  const applied = new AppliedState();
+  for (let at = 0; at < 28; at++) applied.put("large", "v".repeat(50_000));
+  for (let at = 0; at < 2000; at++) applied.put("small", "v");
+  assert.equal(Job.runSync(findHistoryCut(applied.state.mvcc, 260_000))!.revision, 7);
+});
+
+test("a cut frees between half and all of the requested bytes, unless one revision is larger", () => {
+  for (let seed = 1; seed <= 30; seed++) {
+    withSmallLimits(seed, () => {
+      const random = new SimRandom(seed);
+      const applied = new AppliedState();
+      const { mvcc } = applied.state;
+      for (let at = 0; at < 100; at++) {
+        const key = `k${random.below(8)}`;
+        if (random.oneIn(4)) applied.delete(key);
+        else applied.put(key, "v".repeat(random.oneIn(20) ? 9000 : 10));
+        if (at === 30) applied.compact(10);
+        applied.finishCompaction();
+      }
+      const bytes = random.between(0, mvcc.spaceUsage.historyBytes / 2);
+      const { revision } = Job.runSync(findHistoryCut(mvcc, bytes))!;
+      const [before, freed, after] = [-1, 0, 1].map((offset) =>
+        freedBy(applied, revision + offset),
+      );
+      assert.ok(freed! > 0 && (freed! <= bytes || before === 0), `seed ${seed}: too deep`);
+      assert.ok(freed! >= bytes / 2 || after! > bytes, `seed ${seed}: too shallow`);
+      assert.equal(mvcc.pins.count, 0);
+    });
+  }
+});
