@@ -8,6 +8,7 @@
 // that compaction.
 
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { bytes } from "../../src/client/rpc/bytes.ts";
 import { Client } from "../../src/client/rpc/client.ts";
@@ -17,7 +18,6 @@ import { SimRandom } from "../simulation/sim-random.ts";
 import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { freePorts } from "../support/ports.ts";
 import { findRoot } from "../support/repository.ts";
-import { tmpdir } from "node:os";
 
 const LIVE_PERCENTS = [30, 50, 70, 89];
 /** Value sizes, each with a quota that keeps a cell short. */
@@ -66,8 +66,8 @@ async function runCell(client: Client, cell: Cell, compacts: boolean): Promise<[
       };
     });
     try {
-      if (lease !== 0n) await client.lease.grant({ id: lease, ttl: 3600 });
-      if (isRewrite && lease !== 0n) await client.lease.revoke({ id: lease - BigInt(groups) });
+      if (lease !== 0n) await client.lease.leaseGrant({ id: lease, ttl: 3600 });
+      if (isRewrite && lease !== 0n) await client.lease.leaseRevoke({ id: lease - BigInt(groups) });
       if (isRewrite && workload === "queue") {
         await client.kv.deleteRange({
           key: bytes("/"),
