@@ -34,6 +34,16 @@ export function systemErrorText(error: unknown): string | undefined {
   return REASONS[(error as { code?: string }).code ?? ""];
 }
 
+/**
+ * Reports whether a read has failed with EIO, as it does for a bad sector, and for a checksum error
+ * on btrfs or ZFS. It goes by the text, because an error from a worker thread has no code.
+ */
+export function isMediaError(error: unknown): error is Error {
+  return (
+    error instanceof Error && /^read .*: input\/output error$|^EIO: .*, read\b/.test(error.message)
+  );
+}
+
 /** Formats an error: `open x.db: no such file or directory` */
 export function fileErrorText(operation: string, path: string, error: unknown): string {
   return `${operation} ${path}: ${systemErrorText(error) ?? (error as Error).message}`;

@@ -312,3 +312,13 @@ export function removeQuietly(disk: Pick<Disk, "remove">, path: string): void {
     // The disk may fail or be read-only.
   }
 }
+
+/** @throws an I/O error */
+export function fileSizeBytes(disk: Disk, path: string): number {
+  const file = disk.open(path, { mode: "read" });
+  try {
+    return file.sizeBytes();
+  } finally {
+    file.close();
+  }
+}

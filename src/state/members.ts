@@ -3,6 +3,7 @@
 // changes them, so after a restart they match the applied index and raft's configuration can be
 // rebuilt from them.
 
+import { isUtf8 } from "node:buffer";
 import { InvariantError } from "../base/assert.ts";
 import { goJson } from "../base/go-strings.ts";
 import { Bucket, ClusterKey, MEMBER_REMOVED } from "../storage/schema.ts";
@@ -390,7 +391,6 @@ export interface MemberRecord {
 interface MemberChange extends MemberRecord {
   readonly isPromote: boolean;
 }
-const strictDecoder = new TextDecoder("utf-8", { fatal: true });
 
 /** Matches an "id" key followed by an unquoted number. */
 const ID_NUMBER = /"(id)"(\s*:\s*)(\d+)/gi;
@@ -410,7 +410,8 @@ export function decodeMember(bytes: Uint8Array): MemberChange {
 
 /** Parses JSON, returning each "id" as a string. @throws SyntaxError if the bytes are not JSON */
 export function parseWithIds(bytes: Uint8Array): unknown {
-  return JSON.parse(strictDecoder.decode(bytes).replace(ID_NUMBER, '"$1"$2"$3"'));
+  if (!isUtf8(bytes)) throw new SyntaxError("invalid UTF-8");
+  return JSON.parse(textDecoder.decode(bytes).replace(ID_NUMBER, '"$1"$2"$3"'));
 }
 
 /** Decodes a result of `parseWithIds`. @throws SyntaxError if it is not a member */

@@ -163,7 +163,7 @@ export class Backend {
         !found.tombstone
       );
     } catch (error) {
-      throw this.#reportCorruption(error);
+      throw this.reportCorruption(error);
     }
   }
 
@@ -192,7 +192,7 @@ export class Backend {
     try {
       return copyRecords(this.#queue.store.db.view, this.#queue.batches, copies);
     } catch (error) {
-      throw this.#reportCorruption(error);
+      throw this.reportCorruption(error);
     }
   }
 
@@ -216,7 +216,7 @@ export class Backend {
     try {
       scanRecords(this.#queue.store.db.view, this.#queue.batches, fromMain, fromSub, visit, memory);
     } catch (error) {
-      throw this.#reportCorruption(error);
+      throw this.reportCorruption(error);
     }
   }
 
@@ -236,7 +236,7 @@ export class Backend {
     try {
       return getValue(this.#queue.store.db.view, this.#queue.batches, bucket, key);
     } catch (error) {
-      throw this.#reportCorruption(error);
+      throw this.reportCorruption(error);
     }
   }
 
@@ -262,7 +262,7 @@ export class Backend {
     try {
       forEachEntry(this.#queue.store.db.view, this.#queue.batches, bucket, visit, after);
     } catch (error) {
-      throw this.#reportCorruption(error);
+      throw this.reportCorruption(error);
     }
   }
 
@@ -406,7 +406,7 @@ export class Backend {
     try {
       snapshot = new BackendSnapshot(this.#queue.store, clock, this.metrics);
     } catch (error) {
-      throw this.#reportCorruption(error);
+      throw this.reportCorruption(error);
     }
     let isVerified = false;
     try {
@@ -468,7 +468,7 @@ export class Backend {
     } catch (error) {
       // Reporting corruption takes the member out of service, so do not report it if the database
       // file has been replaced since the read began.
-      throw store === this.#queue.store ? this.#reportCorruption(error) : error;
+      throw store === this.#queue.store ? this.reportCorruption(error) : error;
     }
   }
 
@@ -495,7 +495,7 @@ export class Backend {
   }
 
   /** Calls `onCorruption` if `error` is a CorruptionError. Returns `error`. */
-  #reportCorruption(error: unknown): unknown {
+  reportCorruption(error: unknown): unknown {
     if (error instanceof CorruptionError) this.#options.onCorruption?.(error);
     return error;
   }

@@ -105,7 +105,12 @@ export class DataDir {
   }
 
   /** Durably renames the database to db.corrupted, replacing any earlier file of that name. */
-  quarantineDatabase(): void {
+  quarantineDatabase(problem: string): void {
+    this.#log.error("database is corrupted; quarantining this member", {
+      path: this.databasePath,
+      "moved-to": this.corruptedPath,
+      error: problem,
+    });
     const disk = this.#disk;
     if (disk.exists(this.databasePath)) disk.rename(this.databasePath, this.corruptedPath);
     // An empty file stands in for a missing database, because the name marks the quarantine.

@@ -8,7 +8,7 @@
 //   5 and higher: options
 //
 // The v2 store is gone, so only the cluster's metadata is applied (state/legacy-metadata.ts).
-// server/bootstrap/v2-data.ts ensures that an application's v2 keys are not dropped silently.
+// server/snapshots/v2-data.ts ensures that an application's v2 keys are not dropped silently.
 
 import { ProtoError, Reader } from "./protobuf/reader.ts";
 

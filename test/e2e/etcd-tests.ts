@@ -36,7 +36,6 @@ const SKIPPED: readonly (readonly [RegExp, string])[] = [
   [/^TestEtcdExampleConfig/, "the module lacks the file that it reads"],
   [/^TestEtcdPeer(Multi)?CNAuth/, "Node.js sends no alert for a rejected certificate"],
   [/^TestEtcdPeerLocalAddr/, "OpenSSL treats its certificates as self-signed"],
-  [/^TestBreakConsistentIndexNewerThanSnapshot/, "the member repairs itself instead of exiting"],
   [/^TestNoMetricsMissing/, "it requires the Go runtime's metrics"],
 ];
 

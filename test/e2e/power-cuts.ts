@@ -93,7 +93,7 @@ async function trial(
   const found = await serve(program);
   const verdict = /^Result: ([A-Z ]+)/m.exec(output)![1]!;
   const report =
-    verdict === "INEXACT" ? readFileSync(`${dataDir}/member/recovery-report.txt`, "utf8") : "";
+    verdict !== "EXACT" ? readFileSync(`${dataDir}/member/recovery-report.txt`, "utf8") : "";
   const keys = new Set([...report.matchAll(/^ {2}"(.*)"$/gm)].map((match) => match[1]!));
   const gaps = [...report.matchAll(/^ {2}(\d+)(?: to (\d+)|( and later.*))?$/gm)].map(
     ([, from, to = from, open]) => ({ from: Number(from), to: open ? Infinity : Number(to) }),

@@ -22,7 +22,8 @@ export function readFile(disk: SimDisk, path: string = DATABASE): Buffer {
 export function overwriteFile(disk: SimDisk, path: string, bytes: Uint8Array): void {
   disk.remove(path);
   const file = disk.open(path, { mode: "create" });
-  file.writeBlocking(bytes, 0);
+  // The disk copies with `slice`, which shares the memory of a Buffer.
+  file.writeBlocking(new Uint8Array(bytes), 0);
   file.syncBlocking();
   file.close();
   disk.syncDirectory(dirname(path));

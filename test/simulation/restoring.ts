@@ -9,13 +9,13 @@ import { MemoryDisk } from "../../src/io/memory-disk.ts";
 import { toPromise } from "../../src/io/task.ts";
 import { initialMembers } from "../../src/server/bootstrap/boot.ts";
 import { forceNewCluster } from "../../src/server/bootstrap/force-new-cluster.ts";
+import { clusterIdOf } from "../../src/server/cluster/identity.ts";
+import type { MemberOptions } from "../../src/server/options.ts";
 import {
   Recovery,
   type RecoveryOptions,
   type RecoveryPlan,
-} from "../../src/server/bootstrap/recover.ts";
-import { clusterIdOf } from "../../src/server/cluster/identity.ts";
-import type { MemberOptions } from "../../src/server/options.ts";
+} from "../../src/server/recovery/offline.ts";
 import { encodeMember } from "../../src/state/members.ts";
 import {
   type ContentSummary,
@@ -146,7 +146,7 @@ export async function runRecover(
   const { dataDir, walDir } = cluster.optionsOf(at);
   const options = { dataDir, walDir, bumpRevision: 1_000_000_000, ...overrides };
   const recovery = new Recovery(
-    { disk, clock, random, openLocation: () => cluster.archive.bucket },
+    { disk, clock, random, openBackups: async () => cluster.archive.bucket },
     options,
   );
   const run = async (): Promise<RecoveryPlan> => {

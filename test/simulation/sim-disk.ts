@@ -42,6 +42,8 @@ const FAULT_TEXT: Record<FaultCode | "ENOENT" | "EEXIST" | "ENOTDIR" | "EISDIR",
   EISDIR: "illegal operation on a directory",
 };
 
+const badBlocks = new WeakMap<object, number>();
+
 const FATES: readonly Fate[] = ["kept", "lost", "torn", "garbled"];
 
 export interface SimDiskOptions {
@@ -439,7 +441,16 @@ export class SimFile implements File {
       this.#disk.blockedReadCount++;
       this.#disk.recordBlockingCall("read", this.path);
     }
-    return this.#file("read").visible.read(target, position);
+    const node = this.#file("read");
+    const bad = badBlocks.get(node);
+    if (bad !== undefined && pagesOf(position, target.length).includes(bad))
+      throw diskError("EIO", "read", this.path);
+    return node.visible.read(target, position);
+  }
+
+  /** Makes the block at `position` unreadable, until the file is deleted or the power is lost. */
+  spoilBlock(position: number): void {
+    badBlocks.set(this.#file("read"), pagesOf(position, 1)[0]!);
   }
 
   readCached(target: Uint8Array, position: number): boolean {

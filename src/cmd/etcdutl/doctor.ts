@@ -1,12 +1,11 @@
 // `etcdutl doctor`: an offline, read-only integrity check of a data directory or snapshot, like
 // fsck.
 //
-// It reports the inspection and the plan that startup would make (server/damage/), measures the
+// It reports the inspection and the plan that startup would make (server/recovery/), measures the
 // database, and verifies the local records. It then runs the real startup code on an in-memory
 // overlay of the directory, to catch any problem that has no dedicated check.
 
 import { assert } from "../../base/assert.ts";
-import { listOf } from "../../base/english.ts";
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { FileError } from "../../base/file-error.ts";
 import { humanSize } from "../../base/human-size.ts";
@@ -14,20 +13,28 @@ import { Job } from "../../base/job.ts";
 import { latin1 } from "../../base/latin1.ts";
 import { maxOf } from "../../base/lists.ts";
 import { silentLogger } from "../../base/log.ts";
+import { shellWord } from "../../base/printable.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { CommandBody } from "../../cli/command.ts";
 import type { Clock, Disk } from "../../io/io.ts";
+import { fileSizeBytes } from "../../io/io.ts";
 import { MemoryDisk } from "../../io/memory-disk.ts";
 import { NodeRandom, randomHashKey } from "../../io/node-random.ts";
+import { attempt, isProgrammingError, toPromise } from "../../io/task.ts";
 import { boot } from "../../server/bootstrap/boot.ts";
-import { diagnose } from "../../server/bootstrap/diagnosis.ts";
 import { DRY_RUN_OPTIONS } from "../../server/bootstrap/dry-run.ts";
-import { V2DataError } from "../../server/bootstrap/v2-data.ts";
 import { FULL_STOP_ADVICE, needsFullStop } from "../../server/cluster/version-monitor.ts";
-import { type Inspection, lastAppliedIndex } from "../../server/damage/inspection.ts";
-import { lastResort, nextStep, rebuildConditions } from "../../server/damage/plan.ts";
-import { findBases } from "../../server/damage/rebuild.ts";
+import { rebuildExactly } from "../../server/recovery/in-place.ts";
+import {
+  type Inspection,
+  inspect,
+  lastAppliedIndex,
+  readV2Keys,
+} from "../../server/recovery/inspect/inspection.ts";
+import { lastResort, nextStep, planFor } from "../../server/recovery/judge/plan.ts";
+import { findBases } from "../../server/recovery/rebuild/rebuild.ts";
 import { membersFromWal } from "../../server/snapshots/logged-members.ts";
+import { V2DataError } from "../../server/snapshots/v2-data.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
 import { idText, Members } from "../../state/members.ts";
 import {
@@ -55,9 +62,12 @@ import { AlarmType, decodeAlarmMember } from "../../wire/generated/messages/rpc-
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
 import { Exit } from "../common/exit.ts";
 import type { View } from "../common/printers.ts";
+import { openBackups } from "./recover.ts";
 import type { UtlSession } from "./utl-session.ts";
 
 const MAX_PREFIX_ROWS = 10;
+/** @fixed because a trial rebuild keeps the whole database in memory */
+const MAX_TRIAL_BYTES = 256 << 20;
 
 interface CheckResult {
   readonly path: string;
@@ -200,6 +210,32 @@ function dryRunStartup(
   }
 }
 
+/** Tries the member's rebuild in memory, and returns the next step that the member would log. */
+async function predictRepair(
+  { deps }: UtlSession,
+  inspection: Inspection,
+  action: "rebuild" | "quarantine",
+): Promise<string> {
+  const { options, database } = inspection;
+  const [start, giveUp] = [
+    nextStep(action, inspection),
+    nextStep(lastResort(inspection), inspection),
+  ];
+  if (database.exists && fileSizeBytes(deps.disk, database.path) > MAX_TRIAL_BYTES)
+    return `${start}. If its log says that this has failed: ${giveUp}`;
+  const disk = new MemoryDisk();
+  disk.overlay(inspection.disk, options.dataDir);
+  if (options.walDir !== undefined) disk.overlay(inspection.disk, options.walDir);
+  disk.makeDirectory(memberPaths(options).snap);
+  const trial = { disk, clock: deps.clock, random: new NodeRandom(), openBackups };
+  const result = await toPromise(attempt(rebuildExactly(trial, { ...inspection, disk })));
+  if (!(result instanceof Error)) return start;
+  if (isProgrammingError(result as unknown)) throw result;
+  const reason = `it cannot be rebuilt automatically (${result.message})`;
+  if (action === "rebuild") return `${reason}; ${giveUp}`;
+  return `${reason}, so starting the member helps only if a Quorate peer is healthy. If none is: ${giveUp}`;
+}
+
 async function runChecks(
   session: UtlSession,
   path: string,
@@ -207,7 +243,9 @@ async function runChecks(
 ): Promise<CheckResult> {
   const { disk } = session.deps;
   if (!disk.isDirectory(path)) {
-    const report = new Report("use another backup");
+    const report = new Report(
+      `use another backup, or run "etcdutl recover --snapshot ${shellWord(path)} --output FILE" to save what is left`,
+    );
     return { path, report, database: await checkDatabaseFile(session, path, report) };
   }
   const options = { dataDir: path, walDir };
@@ -218,31 +256,24 @@ async function runChecks(
     return { path, report, database: undefined };
   }
   await session.awaitUnlocked(paths.database);
-  const { inspection, plan, v2Keys } = Job.runSync(diagnose(session.deps, options));
-  const step =
-    plan.action === "start" ? { action: lastResort({ ...inspection, ids: undefined }) } : plan;
-  const report = new Report(nextStep(step, inspection));
-  if (plan.action !== "start") report.corrupted(plan.path, plan.problem);
-  else if (disk.exists(paths.database) || inspection.received) reportIntactLog(inspection, report);
-  else
-    report.error(
-      paths.database,
-      "the database file is missing",
-      "start the member, which replays its whole WAL",
-    );
-  if (plan.action === "rebuild") {
-    report.note(
-      plan.path,
-      "doctor does not try the rebuild, which succeeds only if " +
-        listOf(rebuildConditions(disk, inspection, plan.bases)),
-      `if it fails, ${nextStep({ action: lastResort(inspection) }, inspection)}`,
-    );
-  }
+  const inspection = Job.runSync(inspect(disk, options));
+  const plan = planFor(inspection);
+  const isReplaced = plan.action === "rebuild" || plan.action === "quarantine";
+  const action =
+    plan.action === "start" ? lastResort({ ...inspection, ids: undefined }) : plan.action;
+  const report = new Report(
+    isReplaced
+      ? await predictRepair(session, inspection, plan.action)
+      : nextStep(action, inspection),
+  );
+  if (plan.action === "start") reportIntactLog(inspection, report);
+  else report.corrupted(plan.path, plan.problem);
+  const v2Keys = isReplaced ? Job.runSync(readV2Keys(inspection)) : [];
   if (v2Keys.length > 0) {
     const { problem, advice } = new V2DataError(v2Keys);
     report.error(path, problem, advice);
   }
-  reportOtherDamage(disk, inspection, report);
+  reportOtherDamage(inspection.disk, inspection, report);
   const { commits, corruption, path: databasePath } = inspection.database;
   const isReadable = commits.length > 0 && corruption === undefined;
   const database = isReadable ? await checkDatabaseFile(session, databasePath, report) : undefined;
@@ -255,9 +286,8 @@ async function runChecks(
     }
   }
   checkLocalRecords(disk, options, report);
-  const isReplayed = plan.action === "start" && !disk.exists(paths.database);
-  if (!report.hasErrors || isReplayed) dryRunStartup(session, options, report);
-  return { path, report, database, log: logPositionOf(disk, inspection) };
+  if (!report.hasErrors) dryRunStartup(session, options, report);
+  return { path, report, database, log: logPositionOf(inspection) };
 }
 
 export const doctorCommand: CommandBody<UtlSession> = {
@@ -570,13 +600,11 @@ function reportOtherDamage(
   }
 }
 
-function logPositionOf(disk: Disk, inspection: Inspection): LogPosition {
+function logPositionOf(inspection: Inspection): LogPosition {
   const { wal, database } = inspection;
   const appliedIndex = lastAppliedIndex(database.commits);
   const isIntact = database.corruption === undefined && appliedIndex > 0;
-  const starts = Job.runSync(findBases(disk, inspection)).flatMap((base) =>
-    base.kind === "backup" ? [] : base.index,
-  );
+  const starts = Job.runSync(findBases(inspection)).map(({ index }) => index);
   if (isIntact) starts.push(appliedIndex);
   return {
     lastTerm: Math.max(termAt(wal, wal.lastIndex) ?? 0, isIntact ? database.commits[0]!.term : 0),

@@ -1,12 +1,9 @@
-// `etcdutl recover`: flags, plan output and confirmation. server/bootstrap/recover.ts has the
+// `etcdutl recover`: flags, plan output and confirmation. server/recovery/offline.ts has the
 // algorithm.
 
-import { countOf, numberText } from "../../base/english.ts";
-import { latin1Bytes } from "../../base/latin1.ts";
 import { silentLogger } from "../../base/log.ts";
-import { printable } from "../../base/printable.ts";
+import { printable, shellWord } from "../../base/printable.ts";
 import type { CommandBody } from "../../cli/command.ts";
-import { quote } from "../../cli/go-text.ts";
 import { directoryFiles } from "../../daemon/backup/directory-files.ts";
 import type { File } from "../../io/io.ts";
 import { NodeRandom } from "../../io/node-random.ts";
@@ -16,16 +13,18 @@ import { PeerTransport } from "../../net/peer/transport.ts";
 import type { ArchiveSource } from "../../server/backup/archive-catalog.ts";
 import { isS3Location } from "../../server/backup/backup-store.ts";
 import {
-  findObstacle,
-  type ProbedMember,
-  probeMembers,
-} from "../../server/bootstrap/quorum-probe.ts";
-import {
   Recovery,
   type RecoveryOptions,
   type RecoveryPlan,
-} from "../../server/bootstrap/recover.ts";
-import { KEY_DOUBTS } from "../../server/salvage/report.ts";
+  recoverFile,
+} from "../../server/recovery/offline.ts";
+import {
+  findObstacle,
+  type ProbedMember,
+  probeMembers,
+} from "../../server/recovery/quorum-probe.ts";
+import { reportText } from "../../server/recovery/report.ts";
+import { COMPRESSED_SUFFIX } from "../../storage/backup/compression.ts";
 import { localRecordsOf, memberPaths } from "../../storage/data-dir.ts";
 import { Records } from "../../storage/local-record-table.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
@@ -35,7 +34,7 @@ import { badArguments, Exit, ExitCode } from "../common/exit.ts";
 import { asOwner } from "./as-owner.ts";
 import { decompressIfNeeded } from "./decompress.ts";
 import { RecoveryProgress } from "./recovery-progress.ts";
-import { requireFlags, type UtlSession } from "./utl-session.ts";
+import type { UtlSession } from "./utl-session.ts";
 
 /** The value that Kubernetes recommends for a restore. It covers 11 days at 1,000 writes/s. */
 const DEFAULT_BUMP = 1_000_000_000n;
@@ -47,13 +46,15 @@ const MAX_SHOWN_LINES = 10;
 
 export const recoverCommand: CommandBody<UtlSession> = {
   long: `Turns a stopped member into a new single-member cluster, after its files were damaged or a
-majority has failed. It works on the files of Quorate and of etcd 3.5 to 3.7, and both can start on
+majority has failed. It works on the files of Quorate and of etcd 3.4 to 3.7, and both can start on
 the result. See "etcdctl runbook member-does-not-start" and "etcdctl runbook quorum-loss".
 
 Fence any other members first. The command shows what it can recover and what may be lost, asks for
 confirmation, and refuses if it can reach a quorum. It keeps a copy of the old data, and can be
-interrupted and repeated. Afterward, start the member with its usual flags.`,
-  validate: requireFlags("data-dir"),
+interrupted and repeated. Afterward, start the member with its usual flags.
+
+With --snapshot and --output instead of --data-dir, it salvages a lone damaged snapshot or database
+file into a new snapshot.`,
   prepare(flags) {
     const dataDir = flags.string("data-dir", "", "data directory of the stopped member");
     const walDir = flags.string("wal-dir", "", "the member's --wal-dir, if it has one");
@@ -72,6 +73,11 @@ interrupted and repeated. Afterward, start the member with its usual flags.`,
       "",
       "an earlier snapshot of this cluster, to fill in what the database has lost",
     );
+    const output = flags.string(
+      "output",
+      "",
+      "write what is left of a damaged --snapshot to this file",
+    );
     const name = flags.string("name", "", "the member's name, if its WAL is lost");
     const disableAuth = flags.boolean(
       "disable-auth",
@@ -82,6 +88,18 @@ interrupted and repeated. Afterward, start the member with its usual flags.`,
     return async (session, args) => {
       if (args.length > 0) throw badArguments("recover command accepts no arguments");
       if (bump.value > MAX_BUMP) throw badArguments(`--bump-revision must not exceed ${MAX_BUMP}`);
+      if (
+        output.value === ""
+          ? dataDir.value === ""
+          : dataDir.value !== "" || snapshotPath.value === ""
+      )
+        throw badArguments("pass either --data-dir, or --snapshot and --output");
+      if (output.value !== "")
+        return recoverSnapshot(session, {
+          inputPath: snapshotPath.value,
+          outputPath: output.value,
+          disablesAuth: disableAuth.value,
+        });
       const snapshot = await openSnapshot(session, snapshotPath.value);
       const options = {
         snapshot,
@@ -100,6 +118,23 @@ interrupted and repeated. Afterward, start the member with its usual flags.`,
   },
 };
 
+async function recoverSnapshot(
+  session: UtlSession,
+  options: Parameters<typeof recoverFile>[1],
+): Promise<void> {
+  const { inputPath, outputPath } = options;
+  session.checkExists(inputPath);
+  if (session.deps.disk.exists(outputPath)) throw badArguments(`${outputPath} already exists`);
+  if (inputPath.endsWith(COMPRESSED_SUFFIX))
+    throw badArguments(`decompress the file first, with "gzip -dc ${shellWord(inputPath)} > FILE"`);
+  const report = await toPromise(
+    recoverFile({ ...session.deps, random: new NodeRandom() }, options),
+  );
+  session.print(
+    reportText(report, `run "etcdutl snapshot restore ${shellWord(outputPath)}"`, Infinity),
+  );
+}
+
 /** Runs before root is dropped, because the member's user often cannot read the backups. */
 async function openSnapshot({ deps }: UtlSession, path: string): Promise<File | undefined> {
   if (path === "") return undefined;
@@ -110,9 +145,13 @@ async function openSnapshot({ deps }: UtlSession, path: string): Promise<File | 
  * Rejects S3, because the member does not record its S3 settings. The operator's credentials are no
  * substitute, because the location comes from a file that the service user can write.
  */
-function openLocation(location: string): ArchiveSource {
-  if (isS3Location(location))
-    throw new Error("the bucket's endpoint and credentials are not known");
+export async function openBackups(location: string | undefined): Promise<ArchiveSource> {
+  if (location === undefined) throw new Error("their location is not known");
+  if (isS3Location(location)) {
+    throw new Error(
+      `this command has no credentials for them; run "etcdutl backup restore ${shellWord(location)} --output FILE", and pass --snapshot FILE to recover`,
+    );
+  }
   return directoryFiles(location);
 }
 
@@ -127,7 +166,7 @@ async function recover(session: UtlSession, options: CommandOptions): Promise<vo
   const onProgress = progress.update.bind(progress);
   const endProgress = (): void => progress.end();
   const recovery = new Recovery(
-    { disk, clock, random: new NodeRandom(), onProgress, openLocation },
+    { disk, clock, random: new NodeRandom(), onProgress, openBackups },
     options,
   );
   try {
@@ -135,11 +174,11 @@ async function recover(session: UtlSession, options: CommandOptions): Promise<vo
     if (plan.isRepeat) console.err("This member has already been recovered.\n");
     else {
       const probed = await probe(session, options, plan);
-      console.err(membersText(probed));
       const obstacle = findObstacle(plan, probed, options);
+      if (obstacle === undefined) showReport(session, options, plan);
+      console.err(membersText(probed));
       if (obstacle !== undefined) throw new Exit(ExitCode.Error, obstacle);
-      showReport(session, options, plan);
-      console.err(planText(plan, options));
+      console.err(planText(plan));
       if (!options.isConfirmed) await confirm(console);
     }
     await toPromise(recovery.run()).finally(endProgress);
@@ -196,55 +235,15 @@ function membersText(probed: readonly ProbedMember[]): string {
   return lines.length === 0 ? "" : `Other members:\n${lines.join("")}`;
 }
 
-function reportText({ diagnosis, report, revision }: RecoveryPlan, maxLines: number): string {
-  const list = (title: string, items: readonly string[]): string[] => {
-    const more = items.length > maxLines ? [`and ${numberText(items.length - maxLines)} more`] : [];
-    const shown = [...items.slice(0, maxLines), ...more].map((item) => `  ${item}`);
-    return items.length === 0 ? [] : [title, ...shown];
-  };
-  const state = `every write up to revision ${revision} (entry ${report.index}), where this member's files end`;
-  const verdicts = {
-    exact: `EXACT. It has ${state}.`,
-    unverified: `NO LOSS FOUND, but not provably exact. It appears to have ${state}.`,
-    inexact: "INEXACT. Acknowledged writes may be lost.",
-  };
-  const gaps = report.gaps.map(({ from, to }) =>
-    to === Infinity
-      ? `${from} and later, if there were any`
-      : from === to
-        ? `${from}`
-        : `${from} to ${to}`,
-  );
-  const lines = [
-    ...list("Damage:", diagnosis.action === "start" ? [] : [diagnosis.problem]),
-    ...list("Sources:", report.sources),
-    `Result: ${verdicts[report.verdict]}`,
-    ...list(
-      "Revisions that are not accounted for. Keys that they changed may be stale, missing or resurrected:",
-      gaps,
-    ),
-    ...Object.entries(KEY_DOUBTS).flatMap(([kind, meaning]) => {
-      const keys = [...report.keys]
-        .filter(([, doubt]) => doubt === kind)
-        .map(([key]) => key)
-        .sort();
-      return list(
-        `${countOf(keys.length, "key")} ${meaning}:`,
-        keys.map((key) => quote(latin1Bytes(key))),
-      );
-    }),
-    ...report.notes,
-  ];
-  return `${lines.map(printable).join("\n")}\n`;
-}
-
 /** An inexact report is also saved, before the confirmation, so that it can be read first. */
 function showReport({ deps }: UtlSession, options: RecoveryOptions, plan: RecoveryPlan): void {
-  const [shown, full] = [reportText(plan, MAX_SHOWN_LINES), reportText(plan, Infinity)];
+  const next = "confirm the plan below and start the member";
+  const shown = reportText(plan.report, next, MAX_SHOWN_LINES);
+  const full = reportText(plan.report, next, Infinity);
   deps.console.err(shown);
   const path = `${memberPaths(options).member}/recovery-report.txt`;
   deps.disk.remove(path);
-  if (plan.report.verdict !== "inexact") return;
+  if (plan.report.verdict === "exact" && shown === full) return;
   const file = deps.disk.open(path, { mode: "create" });
   try {
     file.writeBlocking(Buffer.from(full), 0);
@@ -255,18 +254,8 @@ function showReport({ deps }: UtlSession, options: RecoveryOptions, plan: Recove
   if (shown !== full) deps.console.err(`The complete lists are in ${path}.\n`);
 }
 
-/** Says nothing about a cluster without users, such as most of those under Kubernetes. */
-function authLines(plan: RecoveryPlan, { disablesAuth }: RecoveryOptions): string[] {
-  if (plan.isAuthEnabled) return ["Authentication stays enabled."];
-  if (disablesAuth) return ["Authentication will be disabled, so every client has full access."];
-  if (!plan.hasUsers) return [];
-  return [
-    'The data has users, but authentication is disabled. If it was enabled, run "etcdctl auth enable".',
-  ];
-}
-
-function planText(plan: RecoveryPlan, options: RecoveryOptions): string {
-  const { self, revision, newRevision, alarms, oldDataPath } = plan;
+function planText(plan: RecoveryPlan): string {
+  const { self, revision, newRevision, alarms, oldDataPath, diagnosis } = plan;
   const name = printable(displayName(self));
   const clusterWarnings = [
     `Writes after revision ${revision} are lost, if the cluster has accepted any.`,
@@ -276,6 +265,8 @@ function planText(plan: RecoveryPlan, options: RecoveryOptions): string {
     "Members that this host cannot reach may still be serving clients. Continue only if they are fenced.",
   ];
   const lines = [
+    ...(diagnosis.action === "start" ? [] : [`Damage: ${printable(diagnosis.problem)}`]),
+    "",
     "Plan:",
     `  1. Copy the current data to ${oldDataPath}.`,
     plan.others.length === 0
@@ -285,7 +276,6 @@ function planText(plan: RecoveryPlan, options: RecoveryOptions): string {
       ? `  3. Raise the revision from ${revision} to ${newRevision} and compact the history, so that clients list again.`
       : `  3. Continue at revision ${revision}. Clients that have seen a later one will miss changes without an error.`,
     ...plan.doubts.map(printable),
-    ...authLines(plan, options),
     "Leases restart with their full TTL.",
     ...alarms.map(({ alarm }) =>
       alarm === AlarmType.CORRUPT

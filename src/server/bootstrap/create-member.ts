@@ -25,7 +25,6 @@ import { type BackupHost, createBackup } from "../backup/subsystem.ts";
 import { guardIncarnation } from "../cluster/incarnation.ts";
 import { type ClusterSubsystem, createCluster } from "../cluster/subsystem.ts";
 import type { MemberCore } from "../core.ts";
-import { handleLostEntries } from "../damage/lost-entries.ts";
 import { createDiskHealth } from "../disk/subsystem.ts";
 import type { ProcessStats } from "../health/resources.ts";
 import { createHealth, type HealthSubsystem } from "../health/subsystem.ts";
@@ -43,6 +42,7 @@ import { MemberStatus } from "../member/status.ts";
 import { GRPC_OVERHEAD_BYTES, type MemberOptions } from "../options.ts";
 import { PauseMeter } from "../pause-meter.ts";
 import { NO_NETWORK } from "../peer-http.ts";
+import { handleLostEntries } from "../recovery/lost-entries.ts";
 import { Applier, type CachedTime } from "../replication/applier.ts";
 import { Loop } from "../replication/loop.ts";
 import { Peers } from "../replication/peers.ts";
@@ -53,7 +53,6 @@ import { EventLog } from "../usage/event-log.ts";
 import { UsageMonitor } from "../usage/usage-monitor.ts";
 import { WatchScheduler } from "../watch-scheduler.ts";
 import { type Booted, boot } from "./boot.ts";
-import { quarantineFallback } from "./quarantine-fallback.ts";
 import { recordJoinAfterRestore } from "./restored.ts";
 
 export interface MemberDeps extends MemberCallbacks, BackupHost {
@@ -176,7 +175,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     snapshots: () => snapshots,
     isRepairing,
     restoredChecksum: booted.restoredChecksum,
-    fallback: quarantineFallback({ ...core, openBackups: deps.openBackups }),
+    openBackups: deps.openBackups,
     successor: () => placement.immediateSuccessor(),
     stopServices: () => lifecycle.stopServices(),
   });

@@ -6,19 +6,21 @@
 //
 //   index of the newest snapshot record  ≤  the database's applied index  ≤  last index in the WAL
 //
-// These checks are cheap enough for every startup. After a failure, damage/plan.ts explains it.
+// These checks are cheap enough for every startup. recovery/judge/plan.ts explains a failure.
 
 import { CorruptionError } from "../../base/corruption-error.ts";
 import type { Steps } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { Clock, Disk } from "../../io/io.ts";
+import { fileSizeBytes } from "../../io/io.ts";
 import { idText } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
 import { Backend } from "../../storage/backend.ts";
 import type { BackendOptions } from "../../storage/backend-options.ts";
 import { OVERLOAD_BYTES } from "../../storage/batch.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
+import { type DataDirOptions, memberPaths } from "../../storage/data-dir.ts";
 import { wasLastAppliedByQuorate } from "../../storage/schema.ts";
 import { DatabaseCorruptedError, readAppliedIndex } from "../../storage/store.ts";
 import type { WalContents, WalSnapshot } from "../../storage/wal/read-log.ts";
@@ -26,6 +28,9 @@ import type { WalOptions } from "../../storage/wal/wal.ts";
 import { decodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
 import { EntryType } from "../../wire/generated/messages/raft.ts";
 import { MAX_STARTUP_READ_BYTES, type MemberOptions, scaleToMemory } from "../options.ts";
+import { skippingBadBlocks } from "../recovery/inspect/damaged-reads.ts";
+import { inspect, readCommits } from "../recovery/inspect/inspection.ts";
+import { findLoss } from "../recovery/judge/plan.ts";
 
 type DataPaths = Pick<DataDir, "databasePath" | "walDirectory">;
 
@@ -54,17 +59,26 @@ export function installReceivedDatabase(
 }
 
 /**
- * Checks that the database exists, unless it can be rebuilt by replaying the WAL. This runs before
- * startup creates an empty database, which would hide from an operator that the file was missing.
+ * Runs before startup creates a database, which would hide that the file was lost. etcd replays a
+ * WAL without a snapshot in that case, but only a rebuild can tell whether the result is exact.
  *
- * @throws UnusableDataError if the database is missing and the WAL does not start at the first
- * entry
+ * @throws UnusableDataError if there is a WAL, and the database is missing or empty
  */
-export function checkHasDatabase(dataDir: DataDir, snapshotRecords: readonly WalSnapshot[]): void {
-  if (!dataDir.hasWal || dataDir.hadDatabase) return;
-  const snapshot = snapshotRecords.at(-1);
-  if (snapshot === undefined || snapshot.index === 0) return;
-  throw new UnusableDataError(`there is no database ${dataDir.databasePath}`);
+export function checkHasDatabase(disk: Disk, { hasWal, hadDatabase, databasePath }: DataDir): void {
+  if (!hasWal || (hadDatabase && fileSizeBytes(disk, databasePath) > 0)) return;
+  throw new UnusableDataError(`there is no database ${databasePath}`);
+}
+
+/**
+ * Compares a quarantined database with the WAL, before new entries take the place of lost ones.
+ * Returns the last entry that it has applied, or 0. @throws UnusableDataError
+ */
+export function* checkQuarantined(disk: Disk, options: DataDirOptions): Steps<number> {
+  const commits = readCommits(skippingBadBlocks(disk, new Map()), memberPaths(options).corrupted);
+  if (commits.length === 2 && commits[0]!.appliedIndex) return commits[0]!.appliedIndex;
+  const loss = findLoss(yield* inspect(disk, options));
+  if (loss !== undefined) throw new UnusableDataError(loss.problem);
+  return 0;
 }
 
 /** @throws UnusableDataError if the database has applied entries although there is no WAL */

@@ -7,6 +7,7 @@
 //
 // When the member calls `onRestart`, its owner stops it and calls `openMember` again.
 
+import { isMediaError } from "../../base/file-error.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { Io, Network, RequestNetwork } from "../../io/io.ts";
 import { runInSlices, type Task } from "../../io/task.ts";
@@ -16,9 +17,9 @@ import { EvictedData } from "../auto-join/evicted-data.ts";
 import { Joiner } from "../auto-join/joiner.ts";
 import type { Member } from "../member/member.ts";
 import type { JoinedCluster } from "../options.ts";
+import { repairAtStartup } from "../recovery/at-startup.ts";
 import { boot } from "./boot.ts";
 import { createMember, type MemberDeps } from "./create-member.ts";
-import { repairAtStartup } from "./startup-repair.ts";
 
 /**
  * If a startup needs more repairs than this, they do not last.
@@ -48,7 +49,8 @@ export function* openMember(deps: OpenMemberDeps): Task<Member> {
       const booted = yield* runInSlices(io.clock, boot(memberDeps));
       return createMember(memberDeps, { ...booted, repairs: [...repairs, ...booted.repairs] });
     } catch (error) {
-      const isUndecided = error instanceof UnusableDataError && error.remedy === undefined;
+      const isUndecided =
+        isMediaError(error) || (error instanceof UnusableDataError && error.remedy === undefined);
       if (!isUndecided || count === REPAIRS_PER_STARTUP) throw error;
       const repair = yield* repairAtStartup(deps, error);
       if (repair !== undefined) repairs.push(repair);

@@ -18,7 +18,8 @@ import type { DataDir } from "../../storage/data-dir.ts";
 import { Bucket, ClusterKey, MEMBER_REMOVED } from "../../storage/schema.ts";
 import type { V2Membership } from "../../storage/snapshot/v2-store.ts";
 import type { WalSnapshot } from "../../storage/wal/read-log.ts";
-import { readCommits } from "../damage/inspection.ts";
+import { skippingBadBlocks } from "../recovery/inspect/damaged-reads.ts";
+import { readCommits } from "../recovery/inspect/inspection.ts";
 import { snapFileMembers } from "../snapshots/logged-members.ts";
 
 /** Where the placeholder's membership comes from. */
@@ -70,7 +71,7 @@ function membershipAtSnapshot(sources: MembershipSources): V2Membership | undefi
   const { disk, dataDir, snapshot, configured } = sources;
   const dumped = snapFileMembers({ disk, snapDirectory: dataDir.snapDirectory, snapshot });
   if (dumped !== undefined || snapshot.confState === undefined) return dumped;
-  const commits = readCommits(disk, dataDir.corruptedPath);
+  const commits = readCommits(skippingBadBlocks(disk, new Map()), dataDir.corruptedPath);
   const candidates = [
     ...commits.flatMap(({ membership }) => membership?.members ?? []),
     ...configured,

@@ -12,14 +12,13 @@
 //   repairing   the member runs on an empty database (placeholder.ts). It still votes and
 //               stores log entries, so it counts toward the quorum. It rejects clients, applies
 //               only membership changes, and never becomes the leader. Meanwhile it fetches a
-//               snapshot from a peer (repair.ts).
+//               snapshot from a peer (recovery/in-quarantine.ts).
 //
 // The rename is the only persistent state: a data directory with `db.corrupted` and no `db` is
 // quarantined. Entering and leaving quarantine are therefore atomic and survive a crash, and
 // neither this member nor etcd can start from the corrupted file by accident.
 
 import type { CorruptionError } from "../../base/corruption-error.ts";
-import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import { nextIteration, sleep, type Task, TaskScope } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
@@ -34,7 +33,6 @@ const FORWARDING_TICKS = 2;
 
 interface QuarantineDeps {
   readonly clock: Clock;
-  readonly log: Logger;
   /** After `resign`, the member steps down if it leads, and never becomes the leader again. */
   readonly raft: Pick<Raft, "isLeader" | "resign">;
   /** Returns the voter that should succeed this leader, if there is one. */
@@ -77,7 +75,7 @@ export class Quarantine {
    * what must not wait, and leaves the rest to the next event-loop iteration.
    */
   enter(error: CorruptionError): void {
-    const { log, raft, backend, dataDir, wake, fatal } = this.#deps;
+    const { raft, backend, dataDir, wake, fatal } = this.#deps;
     if (this.phase === "repairing") {
       // The member is already quarantined and runs on the placeholder, so it has no fallback left.
       fatal(error);
@@ -97,7 +95,7 @@ export class Quarantine {
     raft.resign(wasLeader ? this.#deps.successor() : undefined);
     wake();
     try {
-      quarantineDataDir(dataDir, log, error);
+      dataDir.quarantineDatabase(error.message);
     } catch (failure) {
       fatal(failure as Error);
       return;
@@ -118,18 +116,4 @@ export class Quarantine {
     if (wasLeader) yield* sleep(clock, FORWARDING_TICKS * tickMs);
     restart();
   }
-}
-
-/**
- * Logs the corruption and marks the data directory as quarantined.
- *
- * @throws Error on an I/O error
- */
-export function quarantineDataDir(dataDir: DataDir, log: Logger, error: Error): void {
-  log.error("database is corrupted; quarantining this member", {
-    path: dataDir.databasePath,
-    "moved-to": dataDir.corruptedPath,
-    error: error.message,
-  });
-  dataDir.quarantineDatabase();
 }

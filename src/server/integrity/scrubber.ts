@@ -12,7 +12,9 @@
 // pass that has been held up for `MAX_DELAY_MS` therefore takes priority: further defragmentations
 // wait for it, and it runs at full speed while they do.
 
+import { CorruptionError } from "../../base/corruption-error.ts";
 import { formatDurationMs } from "../../base/duration-text.ts";
+import { isMediaError } from "../../base/file-error.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter } from "../../base/metrics.ts";
 import type { Clock, Random } from "../../io/io.ts";
@@ -39,6 +41,9 @@ const MAX_JITTER_PERCENT = 25;
 const IDLE_FACTOR = 10;
 /** How long defragmentations may hold up a pass. */
 const MAX_DELAY_MS = 10_000;
+/** @fixed because a brief outage of the device must not count as a bad block */
+const READ_ATTEMPTS = 3;
+const READ_RETRY_MS = 3000;
 
 interface ScrubberDeps {
   readonly clock: Clock;
@@ -142,7 +147,7 @@ export class Scrubber {
     const { clock, log, mvcc } = this.#deps;
     yield* sleep(clock, 0);
     const beganMs = clock.monotonicMs();
-    const result = yield* this.#verify();
+    const result = yield* this.#verifyWithRetries();
     const tookMs = clock.monotonicMs() - beganMs;
     this.lastCompletedMs = clock.wallMs();
     // Every record has now been verified once, so range reads can skip their own costly check.
@@ -152,6 +157,20 @@ export class Scrubber {
       took: formatDurationMs(tookMs),
     });
     return tookMs;
+  }
+
+  /** A block that stays unreadable is as lost as one with a wrong checksum. */
+  *#verifyWithRetries(): Task<Verified> {
+    for (let count = 1; ; count++) {
+      try {
+        return yield* this.#verify();
+      } catch (error) {
+        if (!isMediaError(error)) throw error;
+        if (count === READ_ATTEMPTS)
+          throw this.#deps.backend.reportCorruption(new CorruptionError(error.message));
+      }
+      yield* sleep(this.#deps.clock, READ_RETRY_MS);
+    }
   }
 
   *#verify(): Task<Verified> {

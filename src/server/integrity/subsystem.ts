@@ -6,6 +6,8 @@ import type { KeyValueHash } from "../../state/mvcc/hash.ts";
 import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
 import type { InternalWriter } from "../admission/internal-write.ts";
 import type { MemberCore } from "../core.ts";
+import { Repair } from "../recovery/in-quarantine.ts";
+import type { RebuildDeps } from "../recovery/rebuild/scratch.ts";
 import type { ReplicationSubsystem } from "../replication/subsystem.ts";
 import type { SnapshotSubsystem } from "../snapshots/subsystem.ts";
 import type { ChecksumSample } from "./checksum-history.ts";
@@ -14,7 +16,6 @@ import { CorruptionCheck } from "./corruption-check.ts";
 import { hashKv } from "./hash-kv.ts";
 import { Provenance } from "./provenance.ts";
 import { Quarantine } from "./quarantine.ts";
-import { Repair, type RepairFallback } from "./repair.ts";
 import { Scrubber } from "./scrubber.ts";
 
 export interface IntegritySubsystem {
@@ -42,7 +43,7 @@ interface IntegritySubsystemDeps {
   /** True if the member was started on a placeholder database. */
   readonly isRepairing: boolean;
   readonly restoredChecksum: ChecksumSample | undefined;
-  readonly fallback: RepairFallback;
+  readonly openBackups: RebuildDeps["openBackups"];
   readonly successor: () => bigint | undefined;
   readonly stopServices: () => void;
 }
@@ -52,7 +53,7 @@ export function createIntegrity(
   deps: IntegritySubsystemDeps,
 ): IntegritySubsystem {
   const { options, random, dataDir, raft } = core;
-  const { snapshots, isRepairing, successor, stopServices, fallback } = deps;
+  const { snapshots, isRepairing, successor, stopServices, openBackups } = deps;
   const quarantine = new Quarantine({
     ...core,
     tickMs: options.tickMs,
@@ -86,7 +87,7 @@ export function createIntegrity(
     intervalMs: options.scrubIntervalMs,
   });
   const repair = isRepairing
-    ? new Repair({ ...core, snapshots: () => snapshots().log, provenance, fallback })
+    ? new Repair({ ...core, snapshots: () => snapshots().log, provenance, openBackups })
     : undefined;
   return {
     consistency,

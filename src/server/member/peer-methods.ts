@@ -7,10 +7,14 @@ import type { PeerStatus } from "../cluster/peer-status.ts";
 import type { Diagnostics } from "../health/diagnostics.ts";
 import type { LinkMonitor } from "../health/link-monitor.ts";
 import type { ConsistencyCheck } from "../integrity/consistency-check.ts";
-import { handleRepairProgress, handleStartRepair, type RepairSource } from "../integrity/repair.ts";
 import type { LeaderPlacement } from "../leader/placement.ts";
 import type { MaintenanceScheduler } from "../maintenance/scheduler.ts";
 import { type PeerMethod, type PeerRpcHandlers, PeerRpcServer } from "../peer-rpc.ts";
+import {
+  handleRepairProgress,
+  handleStartRepair,
+  type RepairSource,
+} from "../recovery/in-quarantine.ts";
 
 /** The only methods that a quarantined member serves. They do not need its database. */
 const QUARANTINE_METHODS: readonly PeerMethod[] = ["Report", "Checksums"];

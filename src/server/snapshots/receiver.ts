@@ -63,7 +63,7 @@ interface SnapshotReceiverDeps extends FetchDeps {
   readonly wake: () => void;
   /**
    * Receives a snapshot instead of Raft, if this member requested it to replace its corrupted
-   * database (integrity/repair.ts).
+   * database (recovery/in-quarantine.ts).
    */
   readonly onRepairSnapshot: (snapshot: SnapshotMetadata) => void;
 }

@@ -38,6 +38,7 @@ const LOOKAHEAD_BYTES = 2 * 1024 * 1024;
 const SAMPLE_INTERVAL_BYTES = 256 * 1024;
 /** @fixed at the page size, because a smaller read costs the same */
 const SAMPLE_BYTES = 4096;
+export const UNREADABLE = "a block is unreadable (input/output error)";
 const MISSING_RECORDS = "records that had been synced are missing (unexpected EOF)";
 
 /** Consecutive entries of one term that can be read in one pass over one segment. */
@@ -73,17 +74,20 @@ export interface WalScan {
   readonly mayBeRestored: boolean;
 }
 
-/**
- * Scans all segments without locking or changing them. The entries up to `appliedIndex` are known
- * to have been durable, so their absence is never taken for a torn write. With a `suffix`, it scans
- * the segments that were set aside under that name instead.
- * @throws an I/O error
- */
+interface ScanOptions {
+  /** The entries up to it were durable, so their absence is never taken for a torn write. */
+  readonly appliedIndex?: number;
+  /** Scans the segments that were set aside under this name instead. */
+  readonly suffix?: string;
+  /** By path, the offsets of the bad blocks for which the disk has returned zeros so far. */
+  readonly unreadable?: ReadonlyMap<string, ReadonlySet<number>>;
+}
+
+/** Scans all segments without locking or changing them. @throws an I/O error */
 export function* scanWal(
   disk: Disk,
   directory: string,
-  appliedIndex = 0,
-  suffix = "",
+  { appliedIndex = 0, suffix = "", unreadable }: ScanOptions = {},
 ): Steps<WalScan> {
   const segments = disk.isDirectory(directory) ? listSegments(disk, directory, suffix) : [];
   const scanner = new Scanner(appliedIndex);
@@ -93,7 +97,7 @@ export function* scanWal(
     try {
       const isLast = segment === segments.at(-1);
       const reader = new SegmentReader({ file, isLast, crc: 0, verifyEntries: true });
-      yield* scanner.scan(reader, { ...segment, path, isLast });
+      yield* scanner.scan(reader, { ...segment, path, isLast, unreadable });
     } finally {
       file.close();
     }
@@ -213,6 +217,7 @@ function* hasLaterWrite(reader: SegmentReader, offset: number, lastIndex: number
 }
 
 interface ScannedSegment extends SegmentName {
+  readonly unreadable: ScanOptions["unreadable"];
   readonly path: string;
   readonly isLast: boolean;
 }
@@ -298,7 +303,12 @@ class Scanner {
     }
     if (count < 2) return reader.corruptionError(NO_HEADER);
     const { offset } = reader;
-    if (!(yield* reader.hasDataFrom(offset))) return undefined;
+    const hasData = yield* reader.hasDataFrom(offset);
+    // A bad block may have held records, and a crash does not explain it.
+    const badOffsets = [...(segment.unreadable?.get(segment.path) ?? [])];
+    if (badOffsets.some((at) => at + SAMPLE_BYTES > offset))
+      return new WalError(segment.path, offset, UNREADABLE);
+    if (!hasData) return undefined;
     // A disk that has lost other parts of this segment gets no benefit of the doubt.
     const mayBeTorn =
       segment.isLast && !this.#holes.has(segment.sequence) && this.#lastIndex >= this.#appliedIndex;

@@ -5,7 +5,9 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { test } from "node:test";
 import { latin1 } from "../../../src/base/latin1.ts";
+import { runEtcdutl } from "../../../src/cmd/etcdutl/root.ts";
 import { MemoryDisk } from "../../../src/io/memory-disk.ts";
+import { NodeClock } from "../../../src/io/node-clock.ts";
 import { openDatabase } from "../../../src/storage/backup/backup.ts";
 import { encodeMetaPage } from "../../../src/storage/bolt/meta.ts";
 import { decodeKeyValue } from "../../../src/wire/generated/messages/kv.ts";
@@ -13,6 +15,7 @@ import { SimRandom } from "../../simulation/sim-random.ts";
 import type { Image } from "../../support/damage/images.ts";
 import { fuzzOnce, recoverImage } from "../../support/damage/offline.ts";
 import { Writer } from "../../support/damage/writer.ts";
+import { MemoryConsole } from "../../support/fake-etcdctl.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { scaled } from "../../support/scale.ts";
 import { SEED } from "../../support/seed.ts";
@@ -153,7 +156,7 @@ test("a flipped bit does not turn authentication off, even without meta pages", 
     const image = withDatabase((db) =>
       replaceAll(db.fill(0, 0, lostBytes), "authEnabled\x01", "authEnabled\0"),
     );
-    assert.ok((await recoverImage(image)).isAuthEnabled);
+    assert.ok((await recoverImage(image)).report.isAuthEnabled);
   }
 });
 
@@ -164,7 +167,7 @@ test("a snapshot from before authentication was enabled does not turn it off", a
   );
   const image = withDatabase((db) => replaceAll(db, "members_removed", "members_removee"));
   for (const name of segments) image.delete(name);
-  assert.ok((await recoverImage(image, { snapshot: fileOf(snapshot) })).isAuthEnabled);
+  assert.ok((await recoverImage(image, { snapshot: fileOf(snapshot) })).report.isAuthEnabled);
 });
 
 test("without a WAL, all keys return, but the end is open", async () => {
@@ -183,6 +186,23 @@ test("without a database, the WAL's keys return, but not silently without users"
   const logged = samples.filter(([, value]) => isLogged(value));
   assert.ok(logged.filter(([key, value]) => found.get(key) === value).length > 0.8 * logged.length);
   assert.deepEqual(report.gaps, [{ from: 2, to: Infinity }]);
+});
+
+test("a lone damaged file becomes a snapshot that can be restored", async () => {
+  const deps = { disk: new MemoryDisk(), clock: new NodeClock() };
+  const run = async (command: string): Promise<string> => {
+    const console = new MemoryConsole();
+    await runEtcdutl(command.split(" "), { ...deps, console });
+    return console.output.toString() + console.errors;
+  };
+  deps.disk
+    .open("/bad", { mode: "create" })
+    .writeBlocking(withDamaged(coldValue, "page").get("snap/db")!, 0);
+  assert.match(await run("doctor /bad"), /etcdutl recover --snapshot \/bad --output/);
+  const report = await run("recover --snapshot /bad --output /good");
+  assert.ok(Number(/INEXACT. (\d+) keys/.exec(report)?.[1]) > expected.size - 20, report);
+  assert.match(await run("snapshot restore /good --data-dir /restored"), /restored snapshot/);
+  assert.match(await run("doctor /restored"), /restored: healthy/);
 });
 
 test("fuzzed directories neither crash doctor and recover, nor pass for exact", async () => {

@@ -9,9 +9,10 @@ import { setImmediate } from "node:timers/promises";
 import { Job } from "../../../src/base/job.ts";
 import { runEtcdutl } from "../../../src/cmd/etcdutl/root.ts";
 import { MemoryDisk } from "../../../src/io/memory-disk.ts";
+import { NodeClock } from "../../../src/io/node-clock.ts";
 import { toPromise } from "../../../src/io/task.ts";
-import { findObstacle, probeMembers } from "../../../src/server/bootstrap/quorum-probe.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
+import { findObstacle, probeMembers } from "../../../src/server/recovery/quorum-probe.ts";
 import { MetaKey } from "../../../src/storage/schema.ts";
 import { newestSnapshotsSteps, readLog } from "../../../src/storage/wal/read-log.ts";
 import { RecordEncoder } from "../../../src/storage/wal/record.ts";
@@ -36,7 +37,6 @@ import {
 import { PowerLoss } from "../../simulation/sim-disk.ts";
 import { TestCluster } from "../../simulation/test-cluster.ts";
 import { MemoryConsole } from "../../support/fake-etcdctl.ts";
-import { ManualClock } from "../../support/manual-clock.ts";
 import { scaled } from "../../support/scale.ts";
 
 const KEY_COUNT = 90;
@@ -132,7 +132,7 @@ class Outage {
 
   async doctor(): Promise<string> {
     const console = new MemoryConsole();
-    const clock = Object.assign(new ManualClock(), { wallMs: () => this.#unixMs });
+    const clock = Object.assign(new NodeClock(), { wallMs: () => this.#unixMs });
     await runEtcdutl(["doctor", "/data"], { console, clock, disk: this.cluster.diskOf(1) });
     return console.output.toString();
   }
@@ -189,9 +189,10 @@ for (const [variant, config] of Object.entries(VARIANTS)) {
       const result = await outage.start();
       const hasLostEnd = name === "wal-tail-lost" || name === "wal-empty";
       const hasNoBase = variant === "purged WAL" && name.startsWith("db-");
-      if (hasNoBase || (hasLostEnd && config.size === 1)) {
+      const needsOperator = hasLostEnd || name === "db-old";
+      if (hasNoBase || (needsOperator && config.size === 1)) {
         assert.match(result, /; run "etcdutl recover --data-dir \/data"/);
-        if (name !== "db-empty") assert.deepEqual(imageOf(disk), damaged);
+        assert.deepEqual(imageOf(disk), damaged);
         if (hasNoBase) return;
         await runRecover(outage.cluster, 1);
         assert.equal(await outage.start(), "serves");
@@ -211,7 +212,7 @@ test("with --auto-repair=false, damaged files stay as they are", async () => {
   const outage = new Outage({ size: 3, autoJoin: true });
   const disk = outage.cluster.diskOf(1);
   const intact = imageOf(disk);
-  for (const [name, n] of ROWS.filter(([name]) => name !== "snap-empty" && name !== "db-empty")) {
+  for (const [name, n] of ROWS.filter(([name]) => name !== "snap-empty")) {
     writeImage(disk, intact);
     outage.damage(name, n);
     const damaged = imageOf(disk);
@@ -278,7 +279,7 @@ test("--force-new-cluster does not change the WAL of a member without a database
 test("an empty data directory beside a WAL is taken for a missing mount", async () => {
   const outage = new Outage({ size: 1, options: { walDir: "/wal" } });
   outage.cluster.diskOf(1).remove("/data");
-  for (const _ of [1, 2]) assert.match(await outage.start(), /mount the volume that holds \/data/);
+  for (const _ of [1, 2]) assert.match(await outage.start(), /mount the volumes that hold \/data/);
 });
 
 test("rebuilds stop if the disk is full or keeps corrupting the database", async () => {
@@ -293,7 +294,7 @@ test("rebuilds stop if the disk is full or keeps corrupting the database", async
     outage.cluster.stop(1);
     outage.damage("db-bit");
   }
-  assert.match(await outage.doctor(), /rebuilt 3 times.*\n +→ run "etcdutl recover/);
+  assert.match(await outage.doctor(), /rebuilt 3 times.*; run "etcdutl recover/);
   assert.match(await outage.start(), /rebuilt 3 times in the last hour/);
   assert.equal(disk.list("/data/member/snap").filter((name) => name.includes("db")).length, 2);
 });
@@ -388,12 +389,12 @@ test("a quarantined member without its WAL does not start a new cluster", async 
   const disk = outage.cluster.diskOf(1);
   disk.rename(DATABASE, `${DATABASE}.corrupted`);
   disk.rename("/wal", "/unmounted");
-  assert.match(await outage.start(), /mount the volume that holds \/wal/);
+  assert.match(await outage.start(), /mount the volumes that hold .*\/wal/);
   disk.rename("/unmounted", "/wal");
   assert.equal(await outage.start(), "serves");
 });
 
-test("a snapshot of an earlier cluster with the same IDs gives no exact result", async () => {
+test("a snapshot of an earlier cluster with the same IDs is rejected", async () => {
   const earlier = TestCluster.started({ size: 1 });
   earlier.putMany(earlier.leader!, KEY_COUNT - 5);
   assert.ok(earlier.awaitResponses());
@@ -402,9 +403,10 @@ test("a snapshot of an earlier cluster with the same IDs gives no exact result",
   snapshot.writeBlocking(imageOf(earlier.diskOf(1)).get(DATABASE)!, 0);
   const outage = new Outage({ size: 1, options: PURGED });
   outage.damage("db-missing");
-  const { report } = await runRecover(outage.cluster, 1, { snapshot });
-  assert.equal(report.verdict, "unverified");
-  assert.match(report.notes.join(), /snapshot is from this cluster/);
+  await assert.rejects(
+    runRecover(outage.cluster, 1, { snapshot }),
+    /nothing shows that the snapshot/,
+  );
 });
 
 test("recover does not take members whose URLs are lost for dead", async () => {
@@ -441,8 +443,8 @@ test("a .snap file reveals lost entries even if the WAL has no snapshot record",
 test("the continuous backup reveals lost entries", async () => {
   const outage = new Outage({ size: 1, archive: true, options: { snapshotCount: 1000 } });
   revertWal(outage, (image) => image.get(DATABASE)!.fill(0));
-  assert.match(await outage.doctor(), /only if .*continuous backup has no entry.*\n.*recover/);
-  assert.match(await outage.start(), /etcdutl recover/);
+  outage.cluster.diskOf(1).remove("/data/member/quorate-last-backup");
+  assert.match(await outage.start(), /is in the continuous backup.*etcdutl recover/);
 });
 
 test("a page that reveals lost entries keeps a member from voting", async () => {
@@ -486,7 +488,7 @@ for (const hasLoss of [true, false]) {
     });
     if (hasLoss) revertWal(outage, (image) => image.get(DATABASE)!.fill(0, 0, 8192));
     else outage.damage("db-bit");
-    assert.match(await outage.start(), hasLoss ? /has revision.*member replace/ : /^serves$/);
+    assert.match(await outage.start(), hasLoss ? /a page of.*member replace/ : /^serves$/);
   });
 }
 
@@ -507,10 +509,10 @@ for (const isQuarantined of [false, true]) {
     revertWal(outage, () => {});
     outage.damage("db-bit");
     if (isQuarantined) disk.rename(DATABASE, `${DATABASE}.corrupted`);
-    assert.match(await outage.doctor(), /only if .*agrees with the old database's checksum/);
+    assert.match(await outage.doctor(), /does not reproduce the database's checksum.*recover/);
     assert.match(await outage.start(), /does not reproduce the database's checksum/);
     outage.cluster.kill(1);
-    assert.equal((await runRecover(outage.cluster, 1)).report.verdict, "inexact");
+    await assert.rejects(runRecover(outage.cluster, 1), /different histories/);
   });
 }
 
@@ -537,7 +539,7 @@ for (const [name, survivors] of [
     outage.damage(name);
     const [segment] = segmentsOf(imageOf(disk));
     const damaged = imageOf(disk).get(segment!)!;
-    assert.match(await outage.start(), /had been synced are missing/);
+    assert.match(await outage.start(), /had been synced are missing|WAL lacks entry/);
     assert.ok(imageOf(disk).get(segment!)!.equals(damaged));
   });
 }
@@ -584,16 +586,19 @@ test("a member stops joining again until its old copies are deleted", async () =
   assert.equal(await outage.start(), "serves");
 });
 
-test("with --auto-repair=false, a member still starts where etcd does, and moves no file", async () => {
-  for (const name of ["snap-empty", "db-missing", "db-empty"] as const) {
-    const snapshotCount = name === "snap-empty" ? 30 : 1000;
-    const outage = new Outage({ size: 1, options: { snapshotCount } });
-    outage.damage(name);
-    assert.equal(await outage.start({ autoRepair: false }), "serves");
-    const names = [...outage.cluster.diskOf(1).contentsOf("/data").keys()];
-    assert.doesNotMatch(names.join(), /\.broken|\.corrupted/);
-    if (name === "db-missing") assert.match(outage.repairs, /missing database was rebuilt/);
-  }
+test("with --auto-repair=false, a member starts without a .snap file, and leaves it", async () => {
+  const outage = new Outage({ size: 1 });
+  outage.damage("snap-empty");
+  assert.equal(await outage.start({ autoRepair: false }), "serves");
+  assert.doesNotMatch([...outage.cluster.diskOf(1).contentsOf("/data").keys()].join(), /\.broken/);
+});
+
+test("doctor gives the same next step as the log if all members are quarantined", async () => {
+  const outage = new Outage({ size: 3, options: PURGED });
+  for (const at of [1, 2, 3]) outage.damage("db-bit", 5, at);
+  const [step] = /if the other members.*etcdutl recover.*/.exec(await outage.start())!;
+  outage.cluster.stop(1);
+  assert.ok((await outage.doctor()).includes(step));
 });
 
 /** Starts only member 1, without its database, and returns once its download of a backup hangs. */

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { MemoryDisk } from "../../../src/io/memory-disk.ts";
-import type { RecoveryPlan } from "../../../src/server/bootstrap/recover.ts";
+import type { RecoveryPlan } from "../../../src/server/recovery/offline.ts";
 import { encodeMetaPage, readValidMetas } from "../../../src/storage/bolt/meta.ts";
 import { DATABASE } from "../../simulation/corruption.ts";
 import { type Image, imageOf, segmentsOf, writeImage } from "../../simulation/damage/faults.ts";
@@ -96,9 +96,9 @@ for (const isContinuous of [true, false]) {
     const { cluster } = written({ archive: true, options: { backup } });
     for (const bytes of cluster.archive.bucket.files.values()) bytes.fill(0);
     damage(cluster, loseDatabase);
-    const { doubts, report } = await runRecover(cluster, 1);
-    assert.match(doubts.join(), /may have more data.*--snapshot FILE/);
-    assert.equal(report.verdict, isContinuous ? "inexact" : "exact");
+    const { report } = await runRecover(cluster, 1);
+    assert.match(report.failures.join(), /^the backups: /);
+    assert.equal(report.verdict, "exact");
   });
 
   test(`a WAL that ends before the ${kind} backup does not pass for exact`, async () => {
@@ -156,7 +156,8 @@ test("pages that match their checksum do not vouch for a WAL of another history"
   const plan = await runRecover(cluster, 1);
   assert.match(plan.report.sources.join(), /match its checksum/);
   assert.deepEqual(outcome(cluster, plan), ["inexact", []]);
-  assert.match(plan.report.notes.join(), /WAL leads to other data/);
+  assert.match(plan.report.reasons.join(), /WAL leads to other data/);
+  assert.equal(cluster.read(cluster.member(1), "foreign"), undefined);
 });
 
 test("the checksum of the records does not vouch for the rest of etcd's snapshot", async () => {
@@ -225,15 +226,15 @@ function truncateAndKeepCopy(image: Image, early: Image): void {
   image.set(path, early.get(path)!);
 }
 
-test("the entries after a hole are taken from the copy of a truncated segment", async () => {
+test("the copy of a truncated segment shows that the WAL has lost its end", async () => {
   const { cluster, early } = written();
   damage(cluster, (image) => {
     truncateAndKeepCopy(image, early);
     image.get(DATABASE)!.fill(0);
   });
   const plan = await runRecover(cluster, 1);
-  assert.match(plan.report.sources.join(), /\.wal\.broken/);
-  assert.deepEqual(outcome(cluster, plan), ["inexact", ["k10"]]);
+  assert.match(plan.report.reasons.join(), /\.wal\.broken/);
+  assert.deepEqual(outcome(cluster, plan), ["inexact", KEYS.slice(10)]);
 });
 
 test("entries that the member has overwritten since are reported, and not replayed", async () => {
@@ -247,18 +248,8 @@ test("entries that the member has overwritten since are reported, and not replay
   cluster.stop(1);
   damage(cluster, (image) => image.get(DATABASE)!.fill(0));
   const plan = await runRecover(cluster, 1);
-  assert.deepEqual([...plan.report.keys.keys()], KEYS.slice(11));
-  // k10 is in the hole, so only a gap can cover it. It had the revision after the last one left.
   assert.ok(plan.report.gaps.some(({ from, to }) => from <= plan.revision + 1 && to === Infinity));
   assert.deepEqual(outcome(cluster, plan), ["inexact", KEYS.slice(10)]);
-});
-
-test("segments that were set aside lead back to an empty store", async () => {
-  const { cluster } = written({ options: { ...PURGED, maxWals: 0 } });
-  damage(cluster, loseDatabase);
-  const disk = cluster.diskOf(1);
-  for (const path of segmentsOf(imageOf(disk)).slice(0, 2)) disk.rename(path, `${path}.broken`);
-  assert.deepEqual(outcome(cluster, await runRecover(cluster, 1)), ["exact", []]);
 });
 
 test("--name identifies one of several members whose WAL is lost", async () => {

@@ -8,7 +8,7 @@ import { silentLogger } from "../../../src/base/log.ts";
 import { toPromise } from "../../../src/io/task.ts";
 import { boot } from "../../../src/server/bootstrap/boot.ts";
 import { forceNewCluster } from "../../../src/server/bootstrap/force-new-cluster.ts";
-import { Recovery } from "../../../src/server/bootstrap/recover.ts";
+import { Recovery } from "../../../src/server/recovery/offline.ts";
 import type { SimWorld } from "../world.ts";
 import type { SimCluster } from "./cluster.ts";
 import { differenceOf } from "./restorable.ts";
@@ -40,10 +40,7 @@ export async function checkQuorumRecovery(cluster: SimCluster): Promise<void> {
 
   const io = machine.start();
   const { dataDir, walDir } = options;
-  const openLocation = (): never => {
-    throw new Error("an intact member needs no backup");
-  };
-  const recovery = new Recovery({ ...io, openLocation }, { dataDir, walDir, bumpRevision: 0 });
+  const recovery = new Recovery(io, { dataDir, walDir, bumpRevision: 0 });
   try {
     // The operator may have tried etcd's procedure first.
     if (random.oneIn(2))

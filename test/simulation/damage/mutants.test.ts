@@ -4,7 +4,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Recovery } from "../../../src/server/bootstrap/recover.ts";
+import { Recovery } from "../../../src/server/recovery/offline.ts";
 import { Backend } from "../../../src/storage/backend.ts";
 import { DataDir } from "../../../src/storage/data-dir.ts";
 import { SegmentReader } from "../../../src/storage/wal/read-log.ts";

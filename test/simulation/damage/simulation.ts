@@ -10,6 +10,8 @@ import { Job } from "../../../src/base/job.ts";
 import type { Logger } from "../../../src/base/log.ts";
 import { UnusableDataError } from "../../../src/base/unusable-data-error.ts";
 import type { Member } from "../../../src/server/member/member.ts";
+import { inspect } from "../../../src/server/recovery/inspect/inspection.ts";
+import { isIntactMisfit } from "../../../src/server/recovery/judge/plan.ts";
 import { readAppliedIndex } from "../../../src/storage/store.ts";
 import { NO_SNAPSHOT, newestSnapshotsSteps, readLog } from "../../../src/storage/wal/read-log.ts";
 import { encodeLeaseRevokeRequest } from "../../../src/wire/generated/messages/rpc-lease.ts";
@@ -247,7 +249,12 @@ export class DamageSimulation {
     if (names.some((name) => /db-(bit|page|trunc)|flushes/.test(name)))
       this.#cluster.checks.expectWrongData(at);
     const isWalIntact = names.every((name) => /^(db|snap)-/.test(name));
-    return isWalIntact && !before.isTorn && isComplete(disk);
+    // An intact database that is older than the log may be an operator's.
+    const mayLookPlaced =
+      names.includes("db-old") ||
+      (names.includes("db-lost-flushes") &&
+        isIntactMisfit(Job.runSync(inspect(disk, this.#cluster.optionsOf(at)))));
+    return isWalIntact && !mayLookPlaced && !before.isTorn && isComplete(disk);
   }
 
   #hasTrace(disk: SimDisk, names: readonly string[], lastIndex: number): boolean {
@@ -329,7 +336,7 @@ export class DamageSimulation {
     for (const other of this.#numbers) cluster.kill(other);
     const plan = await runRecover(cluster, at).catch((error: Error) => error);
     if (plan instanceof Error) {
-      if (plan.name !== "Error") throw plan;
+      if (!/no data left|pass --name|never caught up/.test(plan.message)) throw plan;
       this.outcomes.add(`recover refused: ${plan.message}`);
       return;
     }

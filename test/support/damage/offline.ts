@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 import { latin1 } from "../../../src/base/latin1.ts";
 import { runEtcdutl } from "../../../src/cmd/etcdutl/root.ts";
-import { directoryFiles } from "../../../src/daemon/backup/directory-files.ts";
 import { MemoryDisk } from "../../../src/io/memory-disk.ts";
 import { NodeClock } from "../../../src/io/node-clock.ts";
 import { toPromise } from "../../../src/io/task.ts";
@@ -11,7 +10,7 @@ import {
   Recovery,
   type RecoveryOptions,
   type RecoveryPlan,
-} from "../../../src/server/bootstrap/recover.ts";
+} from "../../../src/server/recovery/offline.ts";
 import { FileRecords } from "../../../src/state/mvcc/file-records.ts";
 import { openDatabase } from "../../../src/storage/backup/backup.ts";
 import { decodeKeyValue } from "../../../src/wire/generated/messages/kv.ts";
@@ -34,15 +33,12 @@ export async function recoverImage(
   };
   writeImage(deps.disk, "/d", image);
   assert.match(await doctor(), /^\/d: (healthy|FAILED)/m);
-  const recovery = new Recovery(
-    { ...deps, openLocation: directoryFiles },
-    {
-      dataDir: "/d",
-      walDir: undefined,
-      bumpRevision: 1000,
-      ...options,
-    },
-  );
+  const recovery = new Recovery(deps, {
+    dataDir: "/d",
+    walDir: undefined,
+    bumpRevision: 1000,
+    ...options,
+  });
   const plan = await toPromise(recovery.plan());
   await toPromise(recovery.run());
   recovery.close();
@@ -76,12 +72,12 @@ export async function fuzzOnce(
     (error: Error) => {
       if (/pass --disable-auth/.test(error.message))
         return recoverImage(image, { disablesAuth: true }).then(() => "root user lost");
-      if (!isCut && /has no data left/.test(error.message)) return "nothing left";
+      if (!isCut && /no data left/.test(error.message)) return "nothing left";
       throw error;
     },
   );
   if (typeof result === "string") return `${isCut ? "cut" : "mutated"}: ${result}`;
-  const { report, found, revision, isAuthEnabled } = result;
+  const { report, found, revision } = result;
   if (report.verdict === "exact")
     assert.deepEqual(writer.wrongKeys(found, revision, revision), [], "it is not exact");
   if (isCut) assert.deepEqual(writer.unreportedKeys(found, durable, report), []);
@@ -90,7 +86,7 @@ export async function fuzzOnce(
   if (isCut && accounted > durable)
     assert.deepEqual(writer.unreportedKeys(found, accounted, report), []);
   assert.ok(
-    isAuthEnabled || (!isCut && report.verdict === "inexact"),
+    report.isAuthEnabled || (!isCut && report.verdict === "inexact"),
     "the cluster is silently open",
   );
   if (!isCut) return `mutated: ${report.verdict}`;

@@ -5,7 +5,7 @@ import { readdirSync, readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { NodeDisk } from "../../../src/io/node-disk.ts";
-import type { SalvageReport } from "../../../src/server/salvage/report.ts";
+import type { RecoveryReport } from "../../../src/server/recovery/report.ts";
 import { CompareTarget } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import type { SimRandom } from "../../simulation/sim-random.ts";
 import { MemberProcess, OUR_ETCD } from "../member-process.ts";
@@ -124,7 +124,7 @@ export class Writer {
   unreportedKeys(
     found: ReadonlyMap<string, string>,
     from: number,
-    report: { keys: Pick<Set<string>, "has">; gaps: SalvageReport["gaps"] },
+    report: { keys: Pick<Set<string>, "has">; gaps: RecoveryReport["gaps"] },
   ): string[] {
     const garbled = new Set(this.wrongKeys(found, 0));
     const isInGap = ({ revision }: Change): boolean =>

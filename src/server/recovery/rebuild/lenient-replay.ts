@@ -5,38 +5,39 @@
 // that is newer than the key's record and may have fallen into a gap, and it gives a comparison
 // with a lost record the benefit of the doubt. Each key that it changes is reported.
 
-import { latin1 } from "../../base/latin1.ts";
-import { apply, applyNextPart } from "../../state/apply.ts";
-import { decodeRangeEnd } from "../../state/mvcc/mvcc.ts";
-import type { State } from "../../state/state.ts";
-import type { Backend } from "../../storage/backend.ts";
-import type { WalEntry } from "../../storage/wal/record.ts";
-import { decodeKeyValue, type KeyValue } from "../../wire/generated/messages/kv.ts";
-import { EntryType } from "../../wire/generated/messages/raft.ts";
-import type { DeleteRangeRequest, PutRequest } from "../../wire/generated/messages/rpc-kv.ts";
-import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
+import { latin1 } from "../../../base/latin1.ts";
+import { apply, applyNextPart } from "../../../state/apply.ts";
+import { ROOT } from "../../../state/auth/auth-store.ts";
+import { decodeRangeEnd } from "../../../state/mvcc/mvcc.ts";
+import type { State } from "../../../state/state.ts";
+import type { Backend } from "../../../storage/backend.ts";
+import type { WalEntry } from "../../../storage/wal/record.ts";
+import type { KeyValue } from "../../../wire/generated/messages/kv.ts";
+import { EntryType } from "../../../wire/generated/messages/raft.ts";
+import type { DeleteRangeRequest, PutRequest } from "../../../wire/generated/messages/rpc-kv.ts";
+import { AlarmType } from "../../../wire/generated/messages/rpc-maintenance.ts";
 import {
   type Compare,
   CompareResult,
   CompareTarget,
   type RequestOp,
-} from "../../wire/generated/messages/rpc-txn.ts";
-import { Proposal, readProposal } from "../../wire/internal-raft-request.ts";
-import { RpcError } from "../../wire/status.ts";
-import { NO_CONF_STATE } from "../backup/replayer.ts";
-import { confChangeOf } from "../conf-change.ts";
+} from "../../../wire/generated/messages/rpc-txn.ts";
+import { RpcError } from "../../../wire/status.ts";
+import { NO_CONF_STATE } from "../../backup/replayer.ts";
+import { confChangeOf } from "../../conf-change.ts";
+import { isAuthChange, isAuthorized, type KnownAccess } from "./access.ts";
+import { LOST_LEASE_TTL_SECONDS } from "./copy-pages.ts";
+import type { Doubts, RevisionRange, RevisionSet } from "./doubts.ts";
 import { type LogEvidence, operationOf, possibleWrites, requestOf } from "./log-evidence.ts";
-import type { Doubts, RevisionRange, RevisionSet } from "./report.ts";
+import { recordOf } from "./scratch.ts";
 
-/** The TTL of a lease whose grant is lost. It gives the owner time to reconnect and renew it. */
-export const LOST_LEASE_TTL_SECONDS = 600;
-
-export interface LenientReplayDeps {
+interface LenientReplayDeps {
   readonly state: State;
   readonly backend: Backend;
   readonly evidence: LogEvidence;
   readonly doubts: Doubts;
-  /** The leases, users, members and alarms are as of this entry. */
+  readonly access: KnownAccess;
+  /** The leases, members and alarms are as of this entry. */
   readonly index: number;
   /** The records up to this revision are older than every entry after `index`. */
   readonly revision: number;
@@ -66,6 +67,8 @@ export class LenientReplay {
   #window: RevisionRange = { from: 0, to: 0 };
   /** The highest revision that the current entry has successfully compared with. */
   #comparedRevision = 0;
+  /** True if the current entry may have been denied. */
+  #isUnchecked = false;
 
   constructor(deps: LenientReplayDeps) {
     this.#deps = deps;
@@ -73,7 +76,8 @@ export class LenientReplay {
   }
 
   apply(entry: WalEntry): void {
-    const { state, evidence, index } = this.#deps;
+    const { state, evidence, index, access } = this.#deps;
+    const isAccessKnown = entry.index > access.from && entry.index <= access.to;
     this.#index = entry.index;
     this.#window = evidence.revisionsOf(entry.index);
     this.#comparedRevision = 0;
@@ -81,11 +85,26 @@ export class LenientReplay {
     if (request?.leaseGrant) this.#revokedLeases.delete(request.leaseGrant.id);
     if (request?.put || request?.deleteRange || request?.txn || request?.leaseRevoke) {
       if (entry.index > index) this.hasGuessedAtEnd = true;
-      if (!this.#isAuthorized(entry)) return;
+      const { authRevision = 0, username = "" } = request.header ?? {};
+      const { isEnabled, revision } = state.authStore;
+      const isDecidable = isAccessKnown || (isEnabled && authRevision === revision);
+      // Otherwise, skip only an anonymous request amid authenticated ones.
+      if (
+        isDecidable
+          ? !isAuthorized(state, entry)
+          : username === "" &&
+            entry.index > evidence.firstAuthIndex &&
+            (isEnabled || entry.index < evidence.lastAuthIndex)
+      )
+        return;
+      this.#isUnchecked =
+        !isDecidable && username !== ROOT && (revision > 1 || evidence.lastAuthIndex > 0);
       state.mvcc.begin();
       if (request.leaseRevoke) this.#revoke(request.leaseRevoke.id);
       else this.#execute(operationOf(request));
       if (state.mvcc.end() && this.#window.to > this.#lastRevision) this.hasGuessedAtEnd = true;
+    } else if (request && isAuthChange(entry)) {
+      if (isAccessKnown) this.#applyAsUsual(entry);
     } else if (entry.index > index && request?.compaction === undefined) this.#applyAsUsual(entry);
   }
 
@@ -125,17 +144,6 @@ export class LenientReplay {
       const outcome = apply(state, index, term, entry.data);
       while (outcome.continuation !== null) applyNextPart(state, outcome);
     } else state.applyConfChange(index, term, confChangeOf(entry), () => NO_CONF_STATE);
-  }
-
-  /** etcd also logs the requests that it denies. The permissions of that time are unknown. */
-  #isAuthorized({ index, data }: WalEntry): boolean {
-    const { state, evidence } = this.#deps;
-    if (index < evidence.authEnableIndex) return true;
-    const proposal = new Proposal();
-    readProposal(data, proposal);
-    const { username, authRevision, field, start, end } = proposal;
-    const user = { username, authRevision: authRevision && Infinity };
-    return !(state.authorizer.check(user, field, data, start, end) instanceof RpcError);
   }
 
   #execute(op: RequestOp): void {
@@ -230,7 +238,7 @@ export class LenientReplay {
     const bytes = ignoreValue ? old!.value : value;
     mvcc.put(key, 0, key.length, bytes, 0, bytes.length, id);
     this.#markWritten(mvcc.index.find(key, 0, key.length));
-    doubts.addKey(latin1(key), "stale");
+    doubts.addKey(latin1(key), this.#isUnchecked ? "unauthorized" : "stale");
   }
 
   #deleteRange(request: DeleteRangeRequest): void {
@@ -254,7 +262,7 @@ export class LenientReplay {
     } else if (this.#isMissingFrom(slot) || this.#mayBeResurrected(slot)) {
       state.mvcc.deleteSlot(slot);
       this.#markWritten(slot);
-      doubts.addKey(state.mvcc.index.keyOf(slot), "missing");
+      doubts.addKey(state.mvcc.index.keyOf(slot), this.#isUnchecked ? "unauthorized" : "missing");
     } else if (this.#mayBeCompacted(slot)) {
       // The tree contradicts the WAL, and no tombstone is left to decide between them.
       doubts.addKey(state.mvcc.index.keyOf(slot), "resurrected");
@@ -326,9 +334,7 @@ export class LenientReplay {
   }
 
   #recordOf(slot: number): KeyValue | undefined {
-    const { state, backend } = this.#deps;
-    if (!state.mvcc.findRecordOf(slot, state.mvcc.readRevision)) return undefined;
-    return decodeKeyValue(backend.foundBytes, backend.foundStart, backend.foundEnd);
+    return recordOf(this.#deps.state, this.#deps.backend, slot);
   }
 
   #slotsOf({ key, rangeEnd }: DeleteRangeRequest): Iterable<number> {

@@ -1,5 +1,6 @@
-// Carries out the plan for a data directory that has failed to load (damage/plan.ts).
+// Carries out the plan for a data directory that has failed to load (recovery/judge/plan.ts).
 
+import { listOf } from "../../base/english.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { Io, RequestNetwork } from "../../io/io.ts";
 import { attempt, runInSlices, sleep, type Task } from "../../io/task.ts";
@@ -8,19 +9,16 @@ import { checkUnlocked, DatabaseLockedError } from "../../storage/store.ts";
 import { lockWal } from "../../storage/wal/wal.ts";
 import { markOnceReplaceable } from "../auto-join/damaged-member.ts";
 import { IdentityFile } from "../auto-join/identity-file.ts";
-import type { Inspection } from "../damage/inspection.ts";
-import { isProven, lastResort, nextStep } from "../damage/plan.ts";
-import { type Base, describeBase, findBases } from "../damage/rebuild.ts";
-import { rebuildInPlace, type SelfRepairDeps, trimWal } from "../damage/self-repair.ts";
-import { quarantineDataDir } from "../integrity/quarantine.ts";
-import type { MemberDeps } from "./create-member.ts";
-import { diagnose } from "./diagnosis.ts";
-import { checkV2Keys } from "./v2-data.ts";
+import { checkV2Keys } from "../snapshots/v2-data.ts";
+import { type InPlaceDeps, rebuildInPlace, trimWal } from "./in-place.ts";
+import type { Inspection } from "./inspect/inspection.ts";
+import { inspect, readV2Keys } from "./inspect/inspection.ts";
+import { lastResort, nextStep, planFor } from "./judge/plan.ts";
 
 const UNLOCK_POLL_MS = 5;
 const UNLOCK_TIMEOUT_MS = 60_000;
 
-interface StartupRepairDeps extends Pick<MemberDeps, "log" | "options" | "openBackups"> {
+interface StartupRepairDeps extends Pick<InPlaceDeps, "log" | "options" | "openBackups"> {
   readonly io: Pick<Io, "clock" | "disk" | "random"> & { readonly network: RequestNetwork };
   readonly onWaiting?: (reason: string | undefined) => void;
 }
@@ -33,7 +31,7 @@ interface StartupRepairDeps extends Pick<MemberDeps, "log" | "options" | "openBa
  */
 export function* repairAtStartup(
   deps: StartupRepairDeps,
-  failure: UnusableDataError,
+  failure: Error,
 ): Task<string | undefined> {
   const { disk } = deps.io;
   const { wal } = memberPaths(deps.options);
@@ -58,25 +56,29 @@ function* awaitUnlocked({ io: { disk, clock }, options }: StartupRepairDeps): Ta
   }
 }
 
-function* repair(deps: StartupRepairDeps, failure: UnusableDataError): Task<string | undefined> {
+function* repair(deps: StartupRepairDeps, failure: Error): Task<string | undefined> {
   const { io, log, options } = deps;
   const { disk, clock } = io;
-  log.warn("failed to load the data directory; inspecting it", { error: failure.problem });
-  const { inspection, pages, plan, v2Keys } = yield* runInSlices(clock, diagnose(io, options));
+  const reason = failure instanceof UnusableDataError ? failure.problem : failure.message;
+  log.warn("failed to load the data directory; inspecting it", { error: reason });
+  const inspection = yield* runInSlices(clock, inspect(disk, options));
+  const plan = planFor(inspection);
   if (plan.action === "start") {
+    // A read error that does not repeat is no damage.
+    if (!(failure instanceof UnusableDataError)) throw failure;
     // Each file is intact, but they may not belong together. It is unknown which one is right.
     // A database from another cluster does not list this member, which does not make it a learner.
     const action = lastResort({ members: inspection.members, ids: undefined });
-    throw new UnusableDataError(failure.problem, nextStep({ action }, inspection));
+    throw new UnusableDataError(failure.problem, nextStep(action, inspection));
   }
   const { problem } = plan;
-  if (plan.action === "mount" || options.autoRepair === false) {
-    throw new UnusableDataError(problem, nextStep(plan, inspection));
+  if (plan.action === "mount" || plan.action === "restore" || options.autoRepair === false) {
+    throw new UnusableDataError(problem, nextStep(plan.action, inspection));
   }
   if (plan.action === "replace" || plan.action === "recover") {
     return yield* rejoinOrGiveUp(deps, inspection, problem);
   }
-  checkV2Keys(v2Keys, deps);
+  checkV2Keys(yield* runInSlices(clock, readV2Keys(inspection)), deps);
   const dataDir = DataDir.open(disk, log, options);
   const repairDeps = { ...deps, ...io, dataDir };
   if (plan.action === "trim-wal") {
@@ -87,52 +89,23 @@ function* repair(deps: StartupRepairDeps, failure: UnusableDataError): Task<stri
     });
     return "a damaged part of the WAL was dropped, which the database had already applied";
   }
-  if (plan.action === "quarantine" && !dataDir.isQuarantined) {
-    setDatabaseAside(repairDeps, inspection, problem);
-    return undefined;
-  }
+  const setAside = (): void => {
+    // In this case, `db` is missing or empty, and must not replace the file that has the data.
+    if (inspection.database.isSetAside) disk.remove(dataDir.databasePath);
+    dataDir.quarantineDatabase(problem);
+  };
+  if (plan.action === "quarantine" && !dataDir.isQuarantined) return void setAside();
   // A quarantined member gets here if it cannot tell who its peers are.
-  const bases =
-    plan.action === "rebuild" ? plan.bases : yield* runInSlices(clock, findBases(disk, inspection));
-  const base = yield* attempt(
-    rebuild(repairDeps, inspection, { bases, problem, seenRevision: pages.revision }),
+  const rebuilt = yield* attempt(
+    rebuildInPlace(repairDeps, inspection, { beforeInstall: setAside }),
   );
-  if (!(base instanceof Error))
-    return `the database was rebuilt from ${describeBase(base)} and the WAL`;
+  if (!(rebuilt instanceof Error))
+    return `the database was rebuilt from ${listOf(rebuilt.sources)}`;
   return yield* rejoinOrGiveUp(
     deps,
     inspection,
-    `${problem}; failed to rebuild it (${base.message})`,
+    `${problem}; it cannot be rebuilt automatically (${rebuilt.message})`,
   );
-}
-
-function* rebuild(
-  deps: SelfRepairDeps,
-  inspection: Inspection,
-  {
-    bases,
-    problem,
-    seenRevision,
-  }: { bases: readonly Base[]; problem: string; seenRevision: number },
-): Task<Base> {
-  const { wal, members, committedIndex } = inspection;
-  return yield* rebuildInPlace(deps, inspection, {
-    seenRevision,
-    bases: bases.filter((base) => isProven(inspection, base)),
-    // With peers, a damaged file is too weak a proof that an entry in this log is committed.
-    index: members.length > 1 ? (wal.hardState?.commit ?? 0) : committedIndex,
-    beforeInstall: () => setDatabaseAside(deps, inspection, problem),
-  });
-}
-
-function setDatabaseAside(
-  { disk, log, dataDir }: SelfRepairDeps,
-  { database }: Inspection,
-  problem: string,
-): void {
-  // In this case, `db` is missing or empty, and must not replace the file that has the data.
-  if (database.path === dataDir.corruptedPath) disk.remove(dataDir.databasePath);
-  quarantineDataDir(dataDir, log, new Error(problem));
 }
 
 function* rejoinOrGiveUp(
@@ -150,14 +123,14 @@ function* rejoinOrGiveUp(
     new IdentityFile(io.disk, options).read()?.id;
   if (action === "recover" || options.autoJoin === undefined || memberId === undefined) {
     const named = memberId === undefined ? undefined : { memberId };
-    throw new UnusableDataError(problem, nextStep({ action }, { options, ids: named, members }));
+    throw new UnusableDataError(problem, nextStep(action, { options, ids: named, members }));
   }
   log.warn("this member cannot vote under its ID again, and will join under a new one", {
     error: problem,
   });
   const waitReason =
     `${problem}; the other members have no quorum with usable data; if they cannot regain it, ` +
-    `stop them all and ${nextStep({ action: "recover" }, inspection)}`;
+    nextStep("recover", inspection);
   yield* markOnceReplaceable(deps, { memberId, clusterId: ids?.clusterId, members, waitReason });
   return "the damaged data was set aside, and the member joined under a new ID";
 }

@@ -7,9 +7,9 @@
 //
 // The scan keeps about 100 bytes per leaf. leaf-merge.ts reads the records.
 
-import { STEP_US, type Steps } from "../../base/job.ts";
-import type { File } from "../../io/io.ts";
-import { readValidMetas } from "../../storage/bolt/meta.ts";
+import { STEP_US, type Steps } from "../../../base/job.ts";
+import type { File } from "../../../io/io.ts";
+import { readValidMetas } from "../../../storage/bolt/meta.ts";
 import {
   DEFAULT_PAGE_SIZE,
   headerProblem,
@@ -18,11 +18,11 @@ import {
   parsePage,
   readHeader,
   viewOf,
-} from "../../storage/bolt/page.ts";
-import { Bucket, hasRevisionShape, readRevision } from "../../storage/schema.ts";
-import { unlessDamaged } from "../damage/inspection.ts";
-import { IMPLAUSIBLE_REVISION } from "./report.ts";
-import { isRootPage, type Root, readRoot } from "./roots.ts";
+} from "../../../storage/bolt/page.ts";
+import { Bucket, hasRevisionShape, readRevision } from "../../../storage/schema.ts";
+import { termAt, type WalScan } from "../../../storage/wal/scan.ts";
+import { unlessDamaged } from "./damaged-reads.ts";
+import { IMPLAUSIBLE_REVISION, isRootPage, type Root, readRoot } from "./roots.ts";
 
 /** bbolt uses the host's page size. */
 const PAGE_SIZES = [DEFAULT_PAGE_SIZE, 16_384, 65_536];
@@ -50,6 +50,8 @@ export interface Leaf extends Revision {
    *   free      of any age
    */
   standing: "current" | "recent" | "free";
+  /** True if it is from an intact copy of the database. */
+  readonly isVerified?: boolean;
 }
 
 interface Branch extends Revision {
@@ -113,32 +115,39 @@ export function revisionAt(page: Page, at: number): Revision | undefined {
   return isPlausible ? revision : undefined;
 }
 
-/** `isWellFormed` is true if the newest commit has passed the structural check. */
+interface ScanOptions {
+  /** True if the newest commit has passed the structural check. */
+  readonly isWellFormed: boolean;
+  readonly wal: WalScan;
+  readonly onProgress?: ((done: number, total: number, text: string) => void) | undefined;
+}
+
+/** The result reads from `source`, which is undefined if the file is missing. */
 export function* scanPages(
-  source: File,
-  isWellFormed: boolean,
-  onProgress: (done: number, total: number) => void,
+  source: File | undefined,
+  { isWellFormed, wal, onProgress }: ScanOptions,
 ): Steps<PageScan> {
+  if (source === undefined)
+    return { roots: [], leaves: [], isWellFormed: false, treeRevision: undefined };
   const file = new PageFile(source);
   const forest = new Forest();
   const committed = readValidMetas(source).map(({ root }) => root);
-  const roots: Root[] = [];
+  const found: Root[] = [];
   for (let id = 2; id < file.pageCount; id++) {
     const page = file.read(id);
-    if (page !== undefined && isRootPage(page)) roots.push(readRoot(file, page));
+    if (page !== undefined && isRootPage(page)) found.push(readRoot(file, page));
     else if (page !== undefined) forest.add(file, page);
     if (id % 256 !== 0) continue;
-    onProgress(id, file.pageCount);
+    onProgress?.(id, file.pageCount, "scanning pages");
     yield STEP_US;
   }
   // A crash leaves the root of an unfinished commit, which is no reason to ignore an intact one.
   const isIntact = ({ id, index }: Root): number =>
     Number(isWellFormed && index > 0 && id === committed[0]);
   const rank = ({ id }: Root): number => committed.toReversed().indexOf(id);
-  roots.sort(
+  const roots = dropRootsBeforeRestore(found, committed, wal).sort(
     (a, b) =>
       isIntact(b) - isIntact(a) ||
-      // A restore resets the index, so a root from before it can have a higher one.
       b.compactRevision - a.compactRevision ||
       b.index - a.index ||
       rank(b) - rank(a) ||
@@ -147,6 +156,26 @@ export function* scanPages(
   // The check also passes if the meta page points at a leaf that is no root.
   const hasIntactRoot = roots.some((root) => isIntact(root) === 1);
   return { roots, ...forest.classify(file, roots, hasIntactRoot) };
+}
+
+/**
+ * A restore restarts the index, and keeps the old cluster's roots in free pages. It does not reset
+ * the compacted revision or the auth revision, so only those can be compared across it.
+ */
+function dropRootsBeforeRestore(roots: Root[], committed: readonly number[], wal: WalScan): Root[] {
+  const known = committed.flatMap((id) =>
+    roots.filter((root) => root.id === id && root.index > 0),
+  )[0];
+  const latest = known ?? roots.toSorted((a, b) => b.authRevision - a.authRevision)[0]!;
+  return roots.filter((root) => {
+    if (root === known) return true;
+    if (root.term > 0 && root.term < (termAt(wal, Math.min(root.index, wal.lastIndex)) ?? 0))
+      return false;
+    if (root.index <= latest.index || root.compactRevision > latest.compactRevision) return true;
+    if (root.authRevision > 0 && root.authRevision !== latest.authRevision)
+      return root.authRevision > latest.authRevision;
+    return !(wal.mayBeRestored && known);
+  });
 }
 
 /** The pages of all versions of the key bucket's tree. */

@@ -1,29 +1,32 @@
 // Copies what a page scan has found into a new database, and notes what is missing or doubtful.
 
-import type { Steps } from "../../base/job.ts";
-import { latin1 } from "../../base/latin1.ts";
-import { type Task, waitFor } from "../../io/task.ts";
-import type { Backend } from "../../storage/backend.ts";
-import { recordChecksum } from "../../storage/checksum.ts";
-import { Bucket, MetaKey, revisionBytes, uint64Bytes } from "../../storage/schema.ts";
-import { decodeKeyValue } from "../../wire/generated/messages/kv.ts";
-import { encodeLease } from "../../wire/generated/messages/lease.ts";
-import { mergeLeaves, type RecordCopy } from "./leaf-merge.ts";
-import { LOST_LEASE_TTL_SECONDS } from "./lenient-replay.ts";
+import type { Steps } from "../../../base/job.ts";
+import { latin1 } from "../../../base/latin1.ts";
+import type { Task } from "../../../io/task.ts";
+import type { Backend } from "../../../storage/backend.ts";
+import { recordChecksum } from "../../../storage/checksum.ts";
+import { Bucket, MetaKey, revisionBytes, uint64Bytes } from "../../../storage/schema.ts";
+import { encodeLease } from "../../../wire/generated/messages/lease.ts";
+import { mergeLeaves, type RecordCopy } from "../inspect/leaf-merge.ts";
+import { compareRevisions, type PageScan } from "../inspect/page-scan.ts";
+import {
+  AUTH_BUCKETS,
+  type Root,
+  readBucket,
+  SMALL_BUCKETS,
+  type SmallBucket,
+  valueIn,
+} from "../inspect/roots.ts";
+import { type Doubts, type KeyDoubt, RevisionSet } from "./doubts.ts";
 import type { LogEvidence } from "./log-evidence.ts";
-import { compareRevisions, type PageScan } from "./page-scan.ts";
-import { type Doubts, type KeyDoubt, RevisionSet } from "./report.ts";
-import { type Root, readBucket, SMALL_BUCKETS, type SmallBucket, valueIn } from "./roots.ts";
+import { commit, commitIfLarge } from "./scratch.ts";
 
-const MAX_UNCOMMITTED_BYTES = 8 << 20;
+/** The TTL of a lease whose grant is lost. It gives the owner time to reconnect and renew it. */
+export const LOST_LEASE_TTL_SECONDS = 600;
 
 /** What the operator has to check if a bucket is incomplete. The others repair themselves. */
 const LOSS_NOTES: Partial<Record<SmallBucket, string>> = {
   alarm: "Alarms may be missing or outdated.",
-  auth: 'It is not certain whether authentication was enabled. Check "etcdctl auth status".',
-  authRoles: "Roles may be missing, or have outdated permissions.",
-  authUsers:
-    "Users may be missing, or have outdated passwords and roles. Deleted users may be back.",
   lease: "Leases may be missing or outdated.",
   members: "The list of members may be incomplete or outdated.",
 };
@@ -34,18 +37,14 @@ interface PageSources {
   readonly onProgress: ((done: number, total: number, text: string) => void) | undefined;
 }
 
-export function* commit(backend: Backend): Task {
-  // The backend commits records only at the end of an entry.
-  backend.resetApplied(backend.appliedIndex, backend.term);
-  yield* waitFor((resume) => backend.commit(resume));
-}
-
-export function* commitIfLarge(backend: Backend): Task {
-  if (backend.uncommittedBytes >= MAX_UNCOMMITTED_BYTES) yield* commit(backend);
+export function copyBucket(backend: Backend, root: Root, name: SmallBucket): void {
+  // The base's keys may still need its leases, which expire by themselves.
+  if (name !== Bucket.lease) backend.forEach(name, (key) => void backend.delete(name, key.slice()));
+  for (const [key, value] of readBucket(root, name).entries) backend.put(name, key, value);
 }
 
 /**
- * Takes each bucket other than `key` from the newest root in which it is complete, unless the
+ * Takes the leases, alarms and members from the newest root that has them all, unless the
  * backend, which is at `baseIndex`, has a better one. Returns the index that the buckets are at.
  */
 export function copySmallBuckets(
@@ -53,57 +52,29 @@ export function copySmallBuckets(
   roots: readonly Root[],
   baseIndex: number,
   doubts: Doubts,
-): { index: number; hasAuth: boolean } {
+): number {
   const [newest] = roots;
+  const names = SMALL_BUCKETS.filter((name) => !AUTH_BUCKETS.includes(name));
   const isComplete = (root: Root | undefined, name: SmallBucket): boolean =>
     root !== undefined && root.index > 0 && readBucket(root, name).isComplete;
   const isBetter =
-    (newest?.index ?? 0) > baseIndex && SMALL_BUCKETS.every((name) => isComplete(newest, name));
-  if (baseIndex > 0 && !isBetter) return { index: baseIndex, hasAuth: true };
-  for (const name of SMALL_BUCKETS) {
+    (newest?.index ?? 0) > baseIndex && names.every((name) => isComplete(newest, name));
+  if (baseIndex > 0 && !isBetter) return baseIndex;
+  for (const name of names) {
     const note = LOSS_NOTES[name];
     if (note !== undefined && !isComplete(newest, name)) doubts.notes.push(note);
     const root =
       roots.find((one) => isComplete(one, name)) ??
       roots.find((one) => readBucket(one, name).entries.length > 0);
     if (root === undefined) continue;
-    const contents = readBucket(root, name);
-    if (name === Bucket.meta) {
-      const version = valueIn(contents, MetaKey.storageVersion);
-      if (version !== undefined) backend.put(name, MetaKey.storageVersion, version);
-      continue;
-    }
-    // The base's keys may still need its leases, which expire by themselves.
-    if (name !== Bucket.lease)
-      backend.forEach(name, (key) => void backend.delete(name, key.slice()));
-    for (const [key, value] of contents.entries) backend.put(name, key, value);
+    const version = valueIn(readBucket(root, Bucket.meta), MetaKey.storageVersion);
+    if (name !== Bucket.meta) copyBucket(backend, root, name);
+    else if (version !== undefined) backend.put(name, MetaKey.storageVersion, version);
   }
   if (newest?.compactRevision) {
     backend.put(Bucket.meta, MetaKey.scheduledCompactRev, revisionBytes(newest.compactRevision, 0));
   }
-  return { index: newest?.index ?? 0, hasAuth: isComplete(newest, Bucket.auth) };
-}
-
-/**
- * Reports whether most of the tree's last revisions belong to other keys in `backend`. etcd can
- * keep running after its WAL has lost applied entries, and the two then tell different histories.
- */
-export function* contradicts(
-  { leaves, treeRevision = Infinity }: PageScan,
-  backend: Backend,
-): Steps<boolean> {
-  const last = leaves.filter(
-    ({ standing, lastMain }) => standing === "current" && lastMain > treeRevision - 10,
-  );
-  let balance = 0;
-  for (const { copies } of mergeLeaves(last, () => {})) {
-    const { main, sub, key } = copies[0]!;
-    if (!backend.findRecord(main, sub)) continue;
-    const other = decodeKeyValue(backend.foundBytes, backend.foundStart, backend.foundEnd);
-    balance += Buffer.compare(key, other.key) === 0 ? -1 : 1;
-    yield 1;
-  }
-  return balance > 0;
+  return newest?.index ?? 0;
 }
 
 /**
@@ -149,8 +120,6 @@ interface CopyTarget {
 
 interface CopiedRecords {
   readonly count: number;
-  /** True if the WAL does not confirm every value. */
-  readonly hasUnlogged: boolean;
   /** Equals the database's stored checksum if exactly its records were found. */
   readonly checksum: number;
   readonly lastRevision: number;
@@ -172,7 +141,6 @@ export function* copyRecords(
   const unreachable = new RevisionSet();
   const standInLeases = new Set<bigint>();
   let [count, checksum, lastReachable] = [0, 0, 0];
-  let hasUnlogged = false;
   let previous = { main: after, sub: -1, isLastOfTxn: true };
   // The base's keys may have been deleted by tombstones that are gone.
   if (after > 1) doubts.gaps.add(after + 1, compacted);
@@ -239,13 +207,7 @@ export function* copyRecords(
     if (!isCompacted)
       checksum = (checksum + recordChecksum(main, sub, isTombstone, bytes, 0, bytes.length)) | 0;
     count++;
-    hasUnlogged ||= !isTombstone && !logged;
     yield* commitIfLarge(backend);
-  }
-  const loggedCompaction = evidence.compactions.at(-1) ?? 0;
-  if (previous.main === 1 && loggedCompaction > compacted) {
-    // Without any record, this is the only hint of the revisions that clients have seen.
-    backend.put(Bucket.meta, MetaKey.scheduledCompactRev, revisionBytes(loggedCompaction, 0));
   }
   yield* commit(backend);
   const lastRevision = previous.main;
@@ -253,7 +215,6 @@ export function* copyRecords(
   if (scan.treeRevision === undefined) doubts.gaps.add(lastWholeRevision + 1, compacted);
   return {
     count,
-    hasUnlogged,
     checksum,
     lastRevision,
     lastWholeRevision,
@@ -264,7 +225,15 @@ export function* copyRecords(
 
 /** The copies are equal, unless one of them is damaged. */
 function bestCopy(copies: readonly RecordCopy[], evidence: LogEvidence): RecordCopy {
-  const score = ({ key, value, mayBeTorn, looksTorn, standing }: RecordCopy): number => {
+  const score = ({
+    key,
+    value,
+    mayBeTorn,
+    looksTorn,
+    standing,
+    isVerified,
+  }: RecordCopy): number => {
+    if (isVerified) return 7;
     if (evidence.findPut(key, value)) return 6;
     const isCurrent = Number(standing === "current");
     if (!mayBeTorn) return 4 + isCurrent;

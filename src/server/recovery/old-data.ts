@@ -1,7 +1,7 @@
 // Keeps a member's data from before `etcdutl recover`, as a directory that can take the place of
 // `member/`. It includes the WAL even if the member has a --wal-dir.
 
-import { type Disk, removeQuietly } from "../../io/io.ts";
+import { type Disk, fileSizeBytes, removeQuietly } from "../../io/io.ts";
 import { type DataDirOptions, memberPaths } from "../../storage/data-dir.ts";
 
 /** Matches the name of a copy in the data directory. */
@@ -21,16 +21,7 @@ export function partialCopyPath(options: DataDirOptions): string {
 
 /** Returns an upper bound of the space that `copyMemberData` needs. */
 export function memberDataBytes(disk: Disk, options: DataDirOptions): number {
-  let totalBytes = 0;
-  for (const { path } of listFiles(disk, options)) {
-    const file = disk.open(path, { mode: "read" });
-    try {
-      totalBytes += file.sizeBytes();
-    } finally {
-      file.close();
-    }
-  }
-  return totalBytes;
+  return listFiles(disk, options).reduce((sum, { path }) => sum + fileSizeBytes(disk, path), 0);
 }
 
 /** Creates `target` atomically and durably, unless it exists. @throws an I/O error */

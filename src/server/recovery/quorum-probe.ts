@@ -8,7 +8,7 @@ import { quorumOf } from "../../raft/quorum.ts";
 import { idText, type MemberRecord } from "../../state/members.ts";
 import { NO_DATA_TEXT } from "../auto-join/protocol.ts";
 import { errorTextOf, queryPeer } from "../peer-http.ts";
-import type { RecoveryPlan } from "./recover.ts";
+import type { RecoveryPlan } from "./offline.ts";
 
 /** Allows for a TLS handshake between regions. */
 const CONNECT_TIMEOUT_MS = 3000;

@@ -5,11 +5,18 @@
 // a span after the leaf's last record is less certain, because it comes from a branch that may have
 // been written for a later version of the leaf. lenient-replay.ts checks that against the WAL.
 
-import { type Page, readHeader } from "../../storage/bolt/page.ts";
-import { TOMBSTONE_KEY_BYTES } from "../../storage/schema.ts";
-import { KeyValueView, sizeKeyValueOf, viewKeyValue } from "../../wire/key-value.ts";
-import { unlessDamaged } from "../damage/inspection.ts";
-import { compareRevisions, type Leaf, type Revision, revisionAt } from "./page-scan.ts";
+import { type Page, readHeader } from "../../../storage/bolt/page.ts";
+import { TOMBSTONE_KEY_BYTES } from "../../../storage/schema.ts";
+import { KeyValueView, sizeKeyValueOf, viewKeyValue } from "../../../wire/key-value.ts";
+import { unlessDamaged } from "./damaged-reads.ts";
+import {
+  compareRevisions,
+  type Leaf,
+  type PageScan,
+  type Revision,
+  revisionAt,
+} from "./page-scan.ts";
+import { verifiedRecordsChecksum } from "./roots.ts";
 
 export interface RecordCopy extends Revision {
   readonly isTombstone: boolean;
@@ -19,6 +26,7 @@ export interface RecordCopy extends Revision {
   readonly value: Uint8Array;
   readonly lease: bigint;
   readonly standing: Leaf["standing"];
+  readonly isVerified: boolean;
   /** True if it extends into a page that nothing shows to belong to this leaf. */
   mayBeTorn: boolean;
   /** True if its part of such a page is all zeros, as after a lost write. */
@@ -44,7 +52,7 @@ interface OpenLeaf {
 /** Yields the records in revision order. Only overlapping leaves are in memory together. */
 export function* mergeLeaves(
   leaves: readonly Leaf[],
-  onProgress: (done: number, total: number) => void,
+  onProgress?: (done: number, total: number) => void,
 ): Generator<MergedRecord, void> {
   const waiting = leaves.toSorted((a, b) => compareRevisions(b, a));
   let open: OpenLeaf[] = [];
@@ -62,7 +70,7 @@ export function* mergeLeaves(
     while (waiting.length > 0 && (!next || compareRevisions(waiting.at(-1)!, next) <= 0)) {
       const leaf = openLeaf(waiting.pop()!);
       if (leaf.records.length === 0) cover(leaf);
-      onProgress(leaves.length - waiting.length, leaves.length);
+      onProgress?.(leaves.length - waiting.length, leaves.length);
       open.push(leaf);
       consider(leaf);
     }
@@ -80,6 +88,32 @@ export function* mergeLeaves(
     yield { copies, isOmitted, coveredUntil };
     open.forEach(cover);
   }
+}
+
+/** The newest applied entry and revision that the pages of a database show, or 0. */
+export interface PageEvidence {
+  readonly index: number;
+  readonly term: number;
+  readonly revision: number;
+}
+
+/** The pages may be the only trace of writes that the WAL has lost. */
+export function pageEvidence({ roots, leaves }: PageScan): PageEvidence {
+  // A flipped bit is no evidence. Quorate stores the index twice, and a put its revision.
+  const [root, previous] = roots;
+  const isGarbled = root?.hasChecksums && verifiedRecordsChecksum(root) === undefined;
+  const isIndexGarbled =
+    !root?.hasChecksums && previous?.hasChecksums && root?.term === previous.term;
+  let revision = 0;
+  for (const { copies } of mergeLeaves(
+    leaves.toSorted((a, b) => a.lastMain - b.lastMain).slice(-8),
+  )) {
+    const { main, isTombstone, key } = copies[0]!;
+    if ((!isTombstone && key.length > 0) || revision === 0 || main === revision + 1)
+      revision = main;
+  }
+  const { index = 0, term = 0 } = (isIndexGarbled ? previous : root) ?? {};
+  return { index, term: isGarbled ? 0 : term, revision };
 }
 
 function openLeaf(leaf: Leaf): OpenLeaf {
@@ -100,7 +134,7 @@ function openLeaf(leaf: Leaf): OpenLeaf {
     for (let number = firstPage + 1; number * pageSize < end; number++) {
       const header = unlessDamaged(() => readHeader(page.view, number * pageSize));
       isOverwritten ||= header?.id === page.id + number && header.flags !== 0;
-      if (number === provenPage) continue;
+      if (number === provenPage || leaf.isVerified) continue;
       const part = page.bytes.subarray(number * pageSize, Math.min(end, (number + 1) * pageSize));
       record.mayBeTorn = true;
       record.looksTorn ||= part.length >= 8 && part.every((byte) => byte === 0);
@@ -118,7 +152,11 @@ const NOWHERE: Revision = { main: 0, sub: 0 };
 const view = new KeyValueView();
 
 /** Returns undefined, or throws, unless the element is a record as etcd would write it. */
-function readRecord({ standing }: Leaf, page: Page, at: number): RecordCopy | undefined {
+function readRecord(
+  { standing, isVerified = false }: Leaf,
+  page: Page,
+  at: number,
+): RecordCopy | undefined {
   const revision = revisionAt(page, at);
   if (revision === undefined) return undefined;
   const { main, sub } = revision;
@@ -150,6 +188,7 @@ function readRecord({ standing }: Leaf, page: Page, at: number): RecordCopy | un
     value,
     lease,
     standing,
+    isVerified,
     mayBeTorn: false,
     looksTorn: false,
   };

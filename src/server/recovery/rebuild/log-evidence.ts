@@ -5,17 +5,19 @@
 // An entry creates at most one revision, so the anchors bound the revision of every other entry.
 
 import { crc32 } from "node:zlib";
-import type { Steps } from "../../base/job.ts";
-import type { WalEntry } from "../../storage/wal/record.ts";
-import { reachFrom, type WalScan } from "../../storage/wal/scan.ts";
-import { EntryType } from "../../wire/generated/messages/raft.ts";
+import type { Steps } from "../../../base/job.ts";
+import type { WalEntry } from "../../../storage/wal/record.ts";
+import { reachFrom, type WalScan } from "../../../storage/wal/scan.ts";
+import { EntryType } from "../../../wire/generated/messages/raft.ts";
 import {
   decodeInternalRaftRequest,
   type InternalRaftRequest,
-} from "../../wire/generated/messages/raft-internal.ts";
-import type { RequestOp } from "../../wire/generated/messages/rpc-txn.ts";
-import { unlessDamaged } from "../damage/inspection.ts";
-import { IMPLAUSIBLE_REVISION, partitionPoint, type RevisionRange } from "./report.ts";
+} from "../../../wire/generated/messages/raft-internal.ts";
+import type { RequestOp } from "../../../wire/generated/messages/rpc-txn.ts";
+import { decodeLegacyRequest } from "../../../wire/legacy-request.ts";
+import { unlessDamaged } from "../inspect/damaged-reads.ts";
+import { IMPLAUSIBLE_REVISION } from "../inspect/roots.ts";
+import { partitionPoint, type RevisionRange } from "./doubts.ts";
 
 /** Stands for the value of a put with `ignore_value`. */
 const KEPT_VALUE = Buffer.from("\0the previous value\0");
@@ -28,9 +30,10 @@ interface LoggedPut {
   readonly isOnlyWrite: boolean;
 }
 
-/** Returns undefined for a membership change, and for etcd 3.5's v2 requests. */
+/** Returns undefined for a membership change, an empty entry, and etcd 3.5's v2 requests. */
 export function requestOf({ type, data }: WalEntry): InternalRaftRequest | undefined {
-  if (type !== EntryType.EntryNormal) return undefined;
+  if (type !== EntryType.EntryNormal || data.length === 0 || decodeLegacyRequest(data))
+    return undefined;
   return unlessDamaged(() => decodeInternalRaftRequest(data));
 }
 
@@ -55,10 +58,13 @@ export class LogEvidence {
   readonly leaseTtls: Map<bigint, number> = new Map();
   /** The revisions of the compaction requests. */
   readonly compactions: number[] = [];
-  /** The entries before this one needed no user. */
-  authEnableIndex = 0;
-  /** True if the last requests look as if authentication was enabled. */
-  suggestsAuth = false;
+  /** The highest auth revision that a request was made under. */
+  authRevision = 0;
+  /** The first and the last entry that suggest that authentication was enabled. */
+  firstAuthIndex: number = Infinity;
+  lastAuthIndex = 0;
+  /** By user or role, the last request that would have reduced its access. */
+  readonly authChanges: Map<string, number> = new Map();
   readonly #wal: WalScan;
   /** A hash table with linear probing. A cell is a fingerprint and a packed `LoggedPut`. */
   #cells = new Float64Array(64);
@@ -82,16 +88,27 @@ export class LogEvidence {
         const fingerprint = fingerprintOf(put.key, put.ignoreValue ? KEPT_VALUE : put.value);
         this.#addPut(fingerprint, entry.index, writes.length === 1);
       }
-      const { leaseGrant, leaseRevoke, compaction, authEnable, authDisable, header } = request;
+      const { leaseGrant, leaseRevoke, compaction } = request;
       if (leaseGrant) this.leaseTtls.set(leaseGrant.id, leaseGrant.ttl);
       if (leaseRevoke) this.leaseTtls.delete(leaseRevoke.id);
       if (compaction && compaction.revision < IMPLAUSIBLE_REVISION)
         this.compactions.push(compaction.revision);
-      if (authEnable && !this.suggestsAuth) this.authEnableIndex = entry.index;
-      // A certificate's name is logged even without authentication, but then with revision 1.
-      this.suggestsAuth ||= authEnable !== undefined || (header?.authRevision ?? 0) > 1;
-      if (authDisable) this.suggestsAuth = false;
+      this.#readAuth(request, entry.index);
     }
+  }
+
+  #readAuth(request: InternalRaftRequest, index: number): void {
+    const { authRevision = 0 } = request.header ?? {};
+    this.authRevision = Math.max(this.authRevision, authRevision);
+    // A certificate's name is logged even without authentication, but then with revision 1.
+    if (request.authEnable || request.authenticate || authRevision > 1) {
+      this.firstAuthIndex = Math.min(this.firstAuthIndex, index);
+      this.lastAuthIndex = index;
+    }
+    const user =
+      request.authUserDelete ?? request.authUserChangePassword ?? request.authUserRevokeRole;
+    const name = user?.name ?? (request.authRoleDelete ?? request.authRoleRevokePermission)?.role;
+    if (name !== undefined) this.authChanges.set(`${user ? "user" : "role"} "${name}"`, index);
   }
 
   findPut(key: Uint8Array, value: Uint8Array): LoggedPut | undefined {

@@ -1,28 +1,31 @@
 // Reads the buckets other than `key` from a damaged database. Each commit writes a root page that
 // lists the buckets and contains the small ones, so a file usually has several versions of them.
 
-import { ETCD_VERSION } from "../../base/etcd-version.ts";
-import { latin1 } from "../../base/latin1.ts";
-import { decodeRole } from "../../state/auth/role-permissions.ts";
-import { compareMajorMinor, decodeMember, idText, isVersion } from "../../state/members.ts";
-import { type BucketHeader, readBucketHeader } from "../../storage/bolt/bucket.ts";
-import { BUCKET_ELEMENT, type Page, viewOf } from "../../storage/bolt/page.ts";
-import { addEntry } from "../../storage/checksum.ts";
+import { ETCD_VERSION } from "../../../base/etcd-version.ts";
+import { latin1 } from "../../../base/latin1.ts";
+import { decodeRole } from "../../../state/auth/role-permissions.ts";
+import { compareMajorMinor, decodeMember, idText, isVersion } from "../../../state/members.ts";
+import { type BucketHeader, readBucketHeader } from "../../../storage/bolt/bucket.ts";
+import { BUCKET_ELEMENT, type Page, viewOf } from "../../../storage/bolt/page.ts";
+import { addEntry } from "../../../storage/checksum.ts";
 import {
   ALL_BUCKETS,
   AuthKey,
   Bucket,
   type BucketName,
+  ClusterKey,
   MetaKey,
   REVISION_BYTES,
   readUint64,
   uint64Bytes,
-} from "../../storage/schema.ts";
-import { decodeUser } from "../../wire/generated/messages/auth.ts";
-import { decodeLease } from "../../wire/generated/messages/lease.ts";
-import { decodeAlarmMember } from "../../wire/generated/messages/rpc-maintenance.ts";
-import { unlessDamaged } from "../damage/inspection.ts";
-import { IMPLAUSIBLE_REVISION } from "./report.ts";
+} from "../../../storage/schema.ts";
+import { decodeUser } from "../../../wire/generated/messages/auth.ts";
+import { decodeLease } from "../../../wire/generated/messages/lease.ts";
+import { decodeAlarmMember } from "../../../wire/generated/messages/rpc-maintenance.ts";
+import { unlessDamaged } from "./damaged-reads.ts";
+
+/** No cluster gets this far, so a higher revision is garbage. It leaves room for the bump. */
+export const IMPLAUSIBLE_REVISION: number = 2 ** 50;
 
 interface Pages {
   read(id: number): Page | undefined;
@@ -36,6 +39,11 @@ export interface Root {
   readonly index: number;
   readonly term: number;
   readonly compactRevision: number;
+  readonly isCompacting: boolean;
+  /** Counts the changes to users and roles, or is 0 if it is unreadable. */
+  readonly authRevision: number;
+  /** True if Quorate wrote it. Otherwise any stored checksums are left over from earlier. */
+  readonly hasChecksums: boolean;
 }
 
 interface BucketContents {
@@ -48,6 +56,12 @@ export const SMALL_BUCKETS: readonly SmallBucket[] = ALL_BUCKETS.filter(
   (name) => name !== Bucket.key,
 );
 
+export const AUTH_BUCKETS: readonly SmallBucket[] = [
+  Bucket.auth,
+  Bucket.authRoles,
+  Bucket.authUsers,
+];
+
 /** A pointer may lead to another bucket's page. These return false, or throw, for its entries. */
 const VALIDATORS: Record<SmallBucket, (key: Uint8Array, value: Uint8Array) => boolean> = {
   alarm: (key, value) => value.length === 0 && decodeAlarmMember(key).alarm > 0,
@@ -59,7 +73,9 @@ const VALIDATORS: Record<SmallBucket, (key: Uint8Array, value: Uint8Array) => bo
   authUsers: (key, value) =>
     hasName(key, value) && /^(\$|$)/.test(latin1(decodeUser(value).password)),
   cluster: (key, value) =>
-    latin1(key) === "downgrade" ? "enabled" in JSON.parse(latin1(value)) : isKnownVersion(value),
+    latin1(key) === "downgrade"
+      ? JSON.parse(latin1(value))?.enabled !== undefined
+      : isKnownVersion(value),
   lease: (key, value) => Buffer.compare(key, uint64Bytes(decodeLease(value).id)) === 0,
   members: (key, value) => idText(decodeMember(value).id) === latin1(key),
   members_removed: (key, value) =>
@@ -92,15 +108,31 @@ export function readRoot(pages: Pages, page: Page): Root {
     if (header !== undefined) buckets.set(latin1(name), header);
   }
   const meta = readBucket({ pages, buckets }, Bucket.meta);
-  const numberAt = (key: Uint8Array): number => {
+  const numberAt = (key: Uint8Array, bucket = meta): number => {
     // A revision begins with its main part.
-    const number = unlessDamaged(() => readUint64(valueIn(meta, key) ?? new Uint8Array(8))) ?? 0;
+    const number = unlessDamaged(() => readUint64(valueIn(bucket, key) ?? new Uint8Array(8))) ?? 0;
     return number < IMPLAUSIBLE_REVISION ? number : 0;
   };
   const finishedRevision = numberAt(MetaKey.finishedCompactRev);
   const compactRevision = Math.max(finishedRevision, numberAt(MetaKey.scheduledCompactRev));
+  const version = valueIn(
+    readBucket({ pages, buckets }, Bucket.cluster),
+    ClusterKey.clusterVersion,
+  );
   const index = numberAt(MetaKey.consistentIndex);
-  return { id: page.id, pages, buckets, index, term: numberAt(MetaKey.term), compactRevision };
+  return {
+    id: page.id,
+    pages,
+    buckets,
+    index,
+    // etcd 3.4 does not update a term that a later version has stored.
+    term: version && latin1(version).startsWith("3.4") ? 0 : numberAt(MetaKey.term),
+    compactRevision,
+    isCompacting: compactRevision > finishedRevision,
+    authRevision: numberAt(AuthKey.revision, readBucket({ pages, buckets }, Bucket.auth)),
+    hasChecksums:
+      index === numberAt(MetaKey.quorateIndex) && valueIn(meta, MetaKey.checksums) !== undefined,
+  };
 }
 
 /** Returns the entries that are reachable and well-formed. */
@@ -114,6 +146,10 @@ export function readBucket(
   return { entries, isComplete: tree.isComplete && entries.length === tree.entries.length };
 }
 
+export function hasAuthBuckets(root: Root): boolean {
+  return AUTH_BUCKETS.every((name) => readBucket(root, name).isComplete);
+}
+
 export function valueIn({ entries }: BucketContents, key: Uint8Array): Uint8Array | undefined {
   return entries.find(([found]) => Buffer.compare(found, key) === 0)?.[1];
 }
@@ -122,10 +158,6 @@ export function valueIn({ entries }: BucketContents, key: Uint8Array): Uint8Arra
 export function isAuthEnabledIn(root: Root): boolean | undefined {
   const value = valueIn(readBucket(root, Bucket.auth), AuthKey.enabled);
   return value && value[0] === 1;
-}
-
-export function hasStoredChecksums(root: Root): boolean {
-  return valueIn(readBucket(root, Bucket.meta), MetaKey.checksums) !== undefined;
 }
 
 /** Returns the stored checksum of the records, if the other buckets match theirs. */

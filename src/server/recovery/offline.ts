@@ -4,7 +4,7 @@
 // A bump is not a log entry, so every entry must be applied first, and no later member may replay
 // the old log. The recovery therefore takes the form of a snapshot from a leader:
 //
-//   plan         inspect ─► salvage into a scratch database ─► remove the others ─► bump
+//   plan         inspect ─► rebuild into a scratch database ─► remove the others ─► bump
 //   carry out    copy the old data ─► write <index>.snap.db and the .snap file
 //                  ─► replace the WAL with that snapshot ─► rename <index>.snap.db to db
 //
@@ -17,10 +17,9 @@
 import { countOf, listOf } from "../../base/english.ts";
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { silentLogger } from "../../base/log.ts";
-import { shellWord } from "../../base/printable.ts";
 import type { File } from "../../io/io.ts";
-import { attempt, finish, runInSlices, type Task } from "../../io/task.ts";
-import { catchError } from "../../server/backup/backup-store.ts";
+import { removeQuietly } from "../../io/io.ts";
+import { finish, runInSlices, type Task } from "../../io/task.ts";
 import { Alarms } from "../../state/alarms.ts";
 import { encodeConfState, idText, type MemberRecord, Members } from "../../state/members.ts";
 import type { Backend } from "../../storage/backend.ts";
@@ -35,7 +34,6 @@ import {
 import { checkDiskSpace } from "../../storage/disk-space.ts";
 import { Records } from "../../storage/local-record-table.ts";
 import { LocalRecords } from "../../storage/local-records.ts";
-import { AuthKey, Bucket } from "../../storage/schema.ts";
 import {
   parseSnapName,
   readV2Dump,
@@ -52,27 +50,25 @@ import { type AlarmMember, AlarmType } from "../../wire/generated/messages/rpc-m
 import { displayName } from "../../wire/health-report.ts";
 import { decodeLegacyRequest } from "../../wire/legacy-request.ts";
 import { EvictedData } from "../auto-join/evicted-data.ts";
+import { catchError } from "../backup/backup-store.ts";
 import { NO_CONF_STATE } from "../backup/replayer.ts";
+import { writeSnapshot as writeSnapshotFile } from "../backup/snapshot-file.ts";
 import { clusterIdOf, memberIdOf } from "../cluster/identity.ts";
 import { recordForcedIncarnation } from "../cluster/incarnation.ts";
 import { confChangeOf } from "../conf-change.ts";
-import { type Inspection, unlessDamaged } from "../damage/inspection.ts";
-import type { Plan } from "../damage/plan.ts";
-import { withBackend } from "../damage/rebuild.ts";
-import { addBrokenSegments, type MergedLog } from "../salvage/broken-segments.ts";
-import { commit } from "../salvage/copy-pages.ts";
-import {
-  type BackupDeps,
-  fetchOwnBackup,
-  findOwnBackup,
-  mayLackBackedUpEntries,
-} from "../salvage/own-backup.ts";
-import type { SalvageReport } from "../salvage/report.ts";
-import { type Copy, currentRevision, salvage, verifyCopy } from "../salvage/salvage.ts";
 import { membersFromWal } from "../snapshots/logged-members.ts";
-import { diagnose } from "./diagnosis.ts";
+import { findV2Keys, V2DataError } from "../snapshots/v2-data.ts";
+import { unlessDamaged } from "./inspect/damaged-reads.ts";
+import { type Inspection, inspect, inspectSources } from "./inspect/inspection.ts";
+import { scanPages } from "./inspect/page-scan.ts";
+import type { Plan } from "./judge/plan.ts";
+import { isForeign, planFor } from "./judge/plan.ts";
+import { CONFIRMED, unknownIf, weakest } from "./judge/verdict.ts";
 import { copyMemberData, memberDataBytes, oldDataPath, partialCopyPath } from "./old-data.ts";
-import { findV2Keys, V2DataError } from "./v2-data.ts";
+import { rebuild } from "./rebuild/rebuild.ts";
+import { otherHistoryError, salvage } from "./rebuild/salvage.ts";
+import { commit, currentRevision, type RebuildDeps, withBackend } from "./rebuild/scratch.ts";
+import { type RecoveryReport, reportOn } from "./report.ts";
 
 /**
  * The old cluster may have held elections that this member missed. Clients such as Patroni reject a
@@ -99,16 +95,14 @@ export interface RecoveryPlan {
   readonly others: readonly MemberRecord[];
   /** What is wrong with the files, and what a startup would do about it. */
   readonly diagnosis: Plan;
-  readonly report: SalvageReport;
+  readonly report: RecoveryReport;
   /** True if this member is provably intact and a quorum by itself. */
   readonly isNeedless: boolean;
   /** The revision after every entry in the log. */
   readonly revision: number;
   readonly newRevision: number;
-  readonly isAuthEnabled: boolean;
-  readonly hasUsers: boolean;
   readonly alarms: readonly AlarmMember[];
-  /** Sentences about the member's identity and backups, and its reasons to distrust its data. */
+  /** Sentences about the member's identity, and its reasons to distrust its data. */
   readonly doubts: readonly string[];
   readonly oldDataPath: string;
   /** True if an earlier run has passed the commit point, and the member has not run since. */
@@ -118,6 +112,7 @@ export interface RecoveryPlan {
 /** The state in which the new cluster starts. */
 interface Outcome {
   readonly plan: RecoveryPlan;
+  readonly inspection: Inspection;
   readonly clusterId: bigint;
   readonly index: number;
   readonly term: number;
@@ -130,13 +125,8 @@ interface Findings extends Pick<RecoveryPlan, "diagnosis" | "report" | "isRepeat
   readonly entries: readonly WalEntry[];
 }
 
-interface FetchedBackup extends Copy {
-  /** False if a later state could not be read. */
-  readonly isNewest: boolean;
-}
-
 export class Recovery {
-  readonly #deps: BackupDeps;
+  readonly #deps: RebuildDeps;
   readonly #options: RecoveryOptions;
   readonly #paths: ReturnType<typeof memberPaths>;
   /** Holds the recovered database until it is installed. */
@@ -144,12 +134,10 @@ export class Recovery {
   /** They keep the member from starting. */
   readonly #locks: File[] = [];
   #isLocked = false;
-  /** Tells the operator why the member's backups were not used, and what to do. */
-  #backupAdvice: string | undefined;
   #outcome: Outcome | undefined;
 
   /** The caller must call `close`. */
-  constructor(deps: BackupDeps, options: RecoveryOptions) {
+  constructor(deps: RebuildDeps, options: RecoveryOptions) {
     this.#deps = deps;
     this.#options = options;
     this.#paths = memberPaths(options);
@@ -162,14 +150,23 @@ export class Recovery {
     const { disk, clock, onProgress } = this.#deps;
     this.#lock();
     this.#removeScratchFiles();
+    makeDirectoryDurably(disk, this.#paths.snap);
     onProgress?.(0, 0, "verifying the files");
-    const { inspection: found, plan: diagnosis } = yield* runInSlices(
+    const inspection = yield* runInSlices(
       clock,
-      diagnose(this.#deps, this.#options),
+      inspect(disk, this.#options, this.#recordsBeforeRecovery()),
     );
-    const { wal, database, members } = found;
+    const diagnosis = planFor(inspection);
+    const { wal, database, members } = inspection;
+    const [newest] = database.commits;
+    if (
+      diagnosis.action === "restore" ||
+      (!database.corruption && newest && !inspection.received && isForeign(inspection, newest))
+    )
+      throw otherHistoryError(inspection);
     const snapshot = wal.snapshots.at(-1);
-    const installed = found.received ?? (database.corruption ? undefined : database.commits[0]);
+    const installed =
+      inspection.received ?? (database.corruption ? undefined : database.commits[0]);
     // A single voter votes for itself as soon as it starts, and a restore records a vote too.
     const isRepeat =
       wal.isEndIntact &&
@@ -180,35 +177,18 @@ export class Recovery {
       members.length === 1;
     // The only reason to recover etcd's only voter is that it does not work.
     const isUnverifiable = !database.commits[0]?.hasChecksums && hasOneVoter(members);
-    makeDirectoryDurably(disk, this.#paths.snap);
     const isSuspect = !isRepeat && (diagnosis.action !== "start" || isUnverifiable);
-    const log: MergedLog = isSuspect
-      ? yield* runInSlices(clock, addBrokenSegments(disk, found))
-      : { wal };
-    const inspection = { ...found, wal: log.wal };
     const { entries, lastIndex } = this.#readMembershipEntries(inspection);
-    const supplied = isRepeat ? undefined : yield* this.#copySnapshot(inspection);
-    const records = this.#recordsBeforeRecovery();
-    const backup = isSuspect ? yield* this.#fetchBackup(records, inspection) : undefined;
-    const copies = [backup, supplied].filter((copy) => copy !== undefined);
-    const report = yield* attempt(
-      salvage(this.#deps, inspection, {
-        path: this.#scratchPath,
-        lastIndex,
-        isSuspect,
-        copies,
-        mayLackBackedUpEntries:
-          isSuspect && mayLackBackedUpEntries(records, inspection, backup?.isNewest === true),
-        overwritten: log.overwritten,
-        disablesAuth: this.#options.disablesAuth === true,
-      }),
-    );
-    if (report instanceof Error) {
-      if (this.#backupAdvice !== undefined) report.message += `. ${this.#backupAdvice}`;
-      throw report;
-    }
-    // Delete the scratch copies now, because saving the old data may need their disk space.
-    for (const copy of copies) disk.remove(copy.commit.path);
+    const path = this.#scratchPath;
+    const snapshotPath = isRepeat ? undefined : this.#copySnapshot();
+    const mode = isSuspect ? "salvage" : "intact";
+    const rebuilt = yield* rebuild(this.#deps, inspection, { path, lastIndex, mode, snapshotPath });
+    // Saving the old data may need the disk space.
+    if (snapshotPath !== undefined) disk.remove(snapshotPath);
+    const report = yield* reportOn(this.#deps, rebuilt, {
+      ...this.#options,
+      path,
+    });
     const findings = { inspection, diagnosis, report, entries, isRepeat };
     this.#outcome = yield* withBackend(this.#deps, this.#scratchPath, (backend) =>
       this.#startNewCluster(backend, findings),
@@ -236,13 +216,13 @@ export class Recovery {
   }
 
   /** The log ends before this member's uncommitted removal, because its ID could never return. */
-  #readMembershipEntries({ wal, ids, committedIndex }: Inspection): {
+  #readMembershipEntries({ disk, wal, ids, committedIndex }: Inspection): {
     entries: WalEntry[];
     lastIndex: number;
   } {
     const entries: WalEntry[] = [];
     const after = wal.snapshots.at(-1)?.index ?? 0;
-    for (const entry of readEntries(this.#deps.disk, wal, { after, last: wal.lastIndex })) {
+    for (const entry of readEntries(disk, wal, { after, last: wal.lastIndex })) {
       const change = entry.type === EntryType.EntryNormal ? undefined : confChangeOf(entry);
       const isOwnRemoval =
         change?.type === ConfChangeType.ConfChangeRemoveNode && change.nodeId === ids?.memberId;
@@ -253,8 +233,8 @@ export class Recovery {
     return { entries, lastIndex: wal.lastIndex };
   }
 
-  *#copySnapshot(inspection: Inspection): Task<Copy | undefined> {
-    const { disk, clock, onProgress } = this.#deps;
+  #copySnapshot(): string | undefined {
+    const { disk, onProgress } = this.#deps;
     const { snapshot } = this.#options;
     if (snapshot === undefined) return undefined;
     const path = `${this.#scratchPath}-snapshot`;
@@ -263,30 +243,7 @@ export class Recovery {
       skipHashCheck: snapshot.sizeBytes() % 512 === 0,
       onCopied: (done, total) => onProgress?.(done, total, "copying the snapshot"),
     });
-    const commit = yield* runInSlices(clock, verifyCopy(disk, inspection, path));
-    if (typeof commit === "string") throw new Error(`the snapshot ${commit}`);
-    return { name: "the snapshot", commit, isOwn: false };
-  }
-
-  /** Even a complete WAL is no reason to skip this, because the backups may go further. */
-  *#fetchBackup(records: LocalRecords, inspection: Inspection): Task<FetchedBackup | undefined> {
-    const { disk, clock } = this.#deps;
-    const backup = findOwnBackup(records, inspection);
-    if (backup === undefined) return undefined;
-    const { location, isProven } = backup;
-    const path = `${this.#scratchPath}-backup`;
-    const error = yield* fetchOwnBackup(this.#deps, backup, path);
-    const commit = yield* runInSlices(clock, verifyCopy(disk, inspection, path));
-    if ((error !== undefined || typeof commit === "string") && !this.#options.snapshot) {
-      this.#backupAdvice =
-        `The backups in ${location} may have more data, but could not be used: ` +
-        `${error?.message ?? `the newest one ${commit}`}. To add one, run ` +
-        `"etcdutl backup restore ${shellWord(location)} --output FILE", and pass --snapshot FILE here.`;
-    }
-    if (typeof commit !== "string")
-      return { name: `the backup in ${location}`, commit, isOwn: isProven, isNewest: !error };
-    disk.remove(path);
-    return undefined;
+    return path;
   }
 
   /** A run that stopped just before its commit point has the backup records only in its copy. */
@@ -305,7 +262,7 @@ export class Recovery {
 
   /** Edits the salvaged database. */
   *#startNewCluster(backend: Backend, findings: Findings): Task<Outcome> {
-    const { disk } = this.#deps;
+    const { disk, clock } = this.#deps;
     const { inspection, diagnosis, report, entries, isRepeat } = findings;
     const { wal, ids, database, committedIndex } = inspection;
     const doubts: string[] = [];
@@ -329,16 +286,20 @@ export class Recovery {
     const revision = currentRevision(backend);
     // A history with gaps must not be readable.
     const hasGaps = report.keys.size > 0 || (report.gaps[0]?.from ?? Infinity) <= revision;
-    const newRevision = revision + (isRepeat ? 0 : this.#options.bumpRevision || Number(hasGaps));
+    const { bumpRevision } = this.#options;
+    // Earlier bumps may be lost with the database. The time in milliseconds exceeds them all.
+    const floor = Math.max(
+      inspection.records.restored?.revision ?? 0,
+      report.loss === "most" || report.facts.history !== CONFIRMED ? Math.ceil(clock.wallMs()) : 0,
+    );
+    const bumped =
+      bumpRevision > 0 ? Math.max(revision, floor) + bumpRevision : revision + Number(hasGaps);
+    const newRevision = isRepeat ? revision : bumped;
     if (newRevision > revision) startAtRevision(backend, silentLogger, newRevision);
-    if (this.#options.disablesAuth) backend.put(Bucket.auth, AuthKey.enabled, new Uint8Array(1));
     backend.setConfState(encodeConfState({ ...NO_CONF_STATE, voters: [self.id] }));
     backend.resetApplied(index, term);
     yield* commit(backend);
 
-    if (this.#backupAdvice !== undefined) doubts.push(this.#backupAdvice);
-    let hasUsers = false;
-    backend.forEach(Bucket.authUsers, () => void (hasUsers = true));
     const alarms = new Alarms(backend);
     alarms.restore();
     const isIntact = diagnosis.action === "start" && database.commits[0]?.hasChecksums === true;
@@ -360,8 +321,6 @@ export class Recovery {
         !this.#options.disablesAuth,
       revision,
       newRevision,
-      isAuthEnabled: backend.get(Bucket.auth, AuthKey.enabled)?.[0] === 1,
-      hasUsers,
       // The recovered member disarms the alarms of the members that it has removed.
       alarms: alarms.list(AlarmType.NONE).filter(({ memberID }) => !members.isRemoved(memberID)),
       doubts: [...doubts, ...findDoubts(localRecordsOf(disk, this.#options), self.id, others)],
@@ -375,7 +334,7 @@ export class Recovery {
       removed: members.removed(),
       version: members.clusterVersion,
     };
-    return { plan, clusterId, index, term, membership };
+    return { plan, inspection, clusterId, index, term, membership };
   }
 
   /** Prefers the `.snap` file and the WAL to a database that is damaged, or that etcd wrote. */
@@ -454,7 +413,7 @@ export class Recovery {
   /** Carries out the plan. It may be interrupted at any point. @throws an I/O error */
   *run(): Task {
     const { disk, clock, onProgress } = this.#deps;
-    const { plan, clusterId, index, term, membership } = this.#outcome!;
+    const { plan, inspection, clusterId, index, term, membership } = this.#outcome!;
     const { snap, wal, database } = this.#paths;
     const memberId = plan.self.id;
     const records = localRecordsOf(disk, this.#options);
@@ -463,7 +422,7 @@ export class Recovery {
       const totalBytes = disk.exists(plan.oldDataPath) ? 0 : memberDataBytes(disk, this.#options);
       checkDiskSpace(disk, snap, "the recovery", totalBytes, /* reserved */ 0);
       let copiedBytes = 0;
-      copyMemberData(disk, this.#options, plan.oldDataPath, (bytes) => {
+      copyMemberData(inspection.disk, this.#options, plan.oldDataPath, (bytes) => {
         copiedBytes += bytes;
         onProgress?.(copiedBytes, totalBytes, "copying the old data");
       });
@@ -521,6 +480,69 @@ export class Recovery {
     // Without the locks, the files may be those of another recovery.
     if (this.#isLocked) catchError(() => this.#removeScratchFiles());
     for (const file of this.#locks) file.close();
+  }
+}
+
+/**
+ * Salvages a lone snapshot or database file into a new snapshot at `outputPath`.
+ * @throws Error if nothing is left, if the root user is lost, or after an I/O error
+ */
+export function* recoverFile(
+  deps: RebuildDeps,
+  options: {
+    readonly inputPath: string;
+    readonly outputPath: string;
+    readonly disablesAuth: boolean;
+  },
+): Task<RecoveryReport> {
+  const { disk, clock, onProgress } = deps;
+  const { inputPath, outputPath } = options;
+  const path = `${outputPath}.part`;
+  const sources = yield* runInSlices(
+    clock,
+    inspectSources(disk, { database: inputPath, wal: `${path}.wal` }),
+  );
+  const { wal, database } = sources;
+  const file = sources.disk.open(inputPath, { mode: "read" });
+  try {
+    const scan = yield* runInSlices(
+      clock,
+      scanPages(file, { isWellFormed: !database.corruption, wal, onProgress }),
+    );
+    const draft = yield* salvage(deps, sources, { path, lastIndex: 0, scan, donated: [] });
+    const isLast =
+      database.commits.length === 2 && database.commits[0]!.appliedIndex === draft.index;
+    const end = weakest(
+      draft.facts.end,
+      unknownIf(!isLast, "the file may have had a later commit"),
+    );
+    const facts = { ...draft.facts, end, backup: CONFIRMED };
+    const rebuilt = {
+      ...draft,
+      facts,
+      correctedKeys: [],
+      failures: [],
+      usesBackup: false,
+      hasCurrentPages: draft.index > 0,
+    };
+    const report = yield* reportOn(deps, rebuilt, { ...options, path });
+    yield* withBackend(deps, path, function* (backend) {
+      // A history with gaps must not be readable, and must not pass for a state of the old log.
+      if (report.verdict !== "exact")
+        startAtRevision(backend, silentLogger, currentRevision(backend) + 1);
+      backend.resetApplied(0, 0);
+      yield* commit(backend);
+      const snapshot = yield* backend.openSnapshot();
+      try {
+        yield* writeSnapshotFile(disk, snapshot, { path: outputPath });
+      } finally {
+        snapshot.close();
+      }
+    });
+    return report;
+  } finally {
+    file.close();
+    removeQuietly(disk, path);
   }
 }
 

@@ -1,9 +1,7 @@
-// What a salvage can say about its result.
+// The keys and revisions that a salvage cannot vouch for.
 
-/** No cluster gets this far, so a higher revision is garbage. It leaves room for the bump. */
-export const IMPLAUSIBLE_REVISION: number = 2 ** 50;
 /** If more keys than this are in doubt, the report casts doubt on all revisions instead. */
-const MAX_LISTED_KEYS = 100_000;
+export const MAX_LISTED_KEYS = 100_000;
 
 /** Both ends are inclusive. `to` may be Infinity. */
 export interface RevisionRange {
@@ -13,6 +11,7 @@ export interface RevisionRange {
 
 /** In descending order of severity. */
 export const KEY_DOUBTS = {
+  unauthorized: "may have been changed without permission (the roles of that time are lost)",
   corrupted: "may be corrupted (the value is partly zeroed, or the WAL contradicts it)",
   resurrected: "may be resurrected (the record may come from an outdated page)",
   missing: "may be missing (deleted by a request that could not be confirmed)",
@@ -21,25 +20,6 @@ export const KEY_DOUBTS = {
   unverified: "could not be verified (the value spans pages and has no checksum)",
 } as const;
 export type KeyDoubt = keyof typeof KEY_DOUBTS;
-
-export interface SalvageReport {
-  /**
-   *   exact        checksums prove that this is the state after entry `index`, and nothing in the
-   *                files points to a later entry
-   *   unverified   likewise, but it rests on a database that etcd wrote without checksums, or on
-   *                a snapshot that may be another cluster's
-   *   inexact      a key may be wrong if it is in `keys`, or was changed in one of the `gaps`
-   */
-  readonly verdict: "exact" | "unverified" | "inexact";
-  readonly index: number;
-  /** What the result was built from, in order. */
-  readonly sources: readonly string[];
-  /** The keys are latin1 strings. */
-  readonly keys: ReadonlyMap<string, KeyDoubt>;
-  readonly gaps: readonly RevisionRange[];
-  /** Sentences about everything else, such as users and leases. */
-  readonly notes: readonly string[];
-}
 
 /** A set of revisions. */
 export class RevisionSet {

@@ -18,19 +18,18 @@
 // asking its peers meanwhile, because a rebuild may be waiting for a backup.
 
 import { assert } from "../../base/assert.ts";
-import type { Logger } from "../../base/log.ts";
-import { type Clock, type Disk, type Network, removeQuietly } from "../../io/io.ts";
+import { removeQuietly } from "../../io/io.ts";
 import { PeerError } from "../../io/peer-error.ts";
-import { attempt, Condition, race, sleep, type Task, type TaskScope } from "../../io/task.ts";
-import type { Raft } from "../../raft/raft.ts";
-import { idText, type Members } from "../../state/members.ts";
-import type { DataDir } from "../../storage/data-dir.ts";
+import { attempt, Condition, race, runInSlices, sleep, type Task } from "../../io/task.ts";
+import { idText } from "../../state/members.ts";
 import type { SnapshotMetadata } from "../../wire/generated/messages/raft.ts";
+import type { MemberCore } from "../core.ts";
 import { callPeer, type IncomingCall } from "../peer-rpc.ts";
 import type { LogSnapshots } from "../snapshots/log-snapshots.ts";
 import type { SnapshotSender } from "../snapshots/sender.ts";
-import type { ConsistencyCheck } from "./consistency-check.ts";
-import type { Provenance } from "./provenance.ts";
+import { type InPlaceDeps, rebuildInPlace } from "./in-place.ts";
+import { inspect } from "./inspect/inspection.ts";
+import { lastResort, nextStep } from "./judge/plan.ts";
 
 const POLL_MS = 200;
 /** Exponential backoff between attempts, because each one makes a peer read its whole database. */
@@ -42,36 +41,13 @@ const ATTEMPTS_BEFORE_REBUILD = 5;
 /** A rebuild reads all files, but may succeed later if a backup or disk space was unavailable. */
 const REBUILD_RETRY_MS = 300_000;
 
-export interface RepairFallback {
-  /**
-   * Replaces the database with one that is rebuilt from the WAL. First calls `recordCopy` if the
-   * result rests on another member's data. @throws Error with the reason why that is impossible
-   */
-  rebuild(recordCopy: (index: number) => void): Task;
-  /** Returns what the operator should do otherwise. */
-  nextStep(): string;
-}
-
-interface RepairDeps {
-  readonly clock: Clock;
-  readonly tasks: TaskScope;
-  readonly disk: Disk;
-  readonly log: Logger;
-  readonly dataDir: DataDir;
-  readonly fallback: RepairFallback;
-  readonly network: Pick<Network, "request">;
-  readonly raft: Pick<Raft, "lead" | "isEntryDurable">;
-  readonly members: Members;
-  readonly memberId: bigint;
-  readonly clusterId: bigint;
-  readonly provenance: Pick<Provenance, "recordCopy">;
+interface RepairDeps extends MemberCore, Pick<InPlaceDeps, "openBackups"> {
+  readonly provenance: { recordCopy(id: bigint, index: number): void };
   /**
    * Writes the WAL's snapshot records, except while `isSuspended`. `lastIndex` is the index of the
    * newest record.
    */
   readonly snapshots: () => Pick<LogSnapshots, "isSuspended" | "lastIndex">;
-  readonly restart: () => void;
-  readonly fatal: (error: Error) => void;
 }
 
 export class Repair {
@@ -130,19 +106,31 @@ export class Repair {
 
   /** Returns once the database has been replaced. */
   *#rebuildWithRetries(): Task<undefined> {
-    const { clock, members, dataDir, fallback, provenance, memberId } = this.#deps;
+    const { clock, members, dataDir } = this.#deps;
     yield* this.#fetchFailure.until(
       () => this.#failedFetchCount >= (members.all().length > 1 ? ATTEMPTS_BEFORE_REBUILD : 1),
     );
     for (;;) {
-      const error = yield* this.#attemptSuspended(
-        fallback.rebuild((index) => provenance.recordCopy(memberId, index)),
-      );
+      const error = yield* this.#attemptSuspended(this.#rebuild());
       if (!dataDir.isQuarantined) return undefined;
       if (error instanceof Error) this.#rebuildError = error.message;
       this.#reportFailure();
       yield* sleep(clock, REBUILD_RETRY_MS);
     }
+  }
+
+  *#rebuild(): Task {
+    const { clock, disk, options, backend, members, provenance, memberId } = this.#deps;
+    if (options.autoRepair === false) throw new Error("--auto-repair is off");
+    // The WAL may be growing, but what the placeholder has applied is durable and committed.
+    const { appliedIndex } = backend;
+    const inspection = yield* runInSlices(clock, inspect(disk, options));
+    yield* rebuildInPlace(this.#deps, inspection, {
+      lastIndex: members.all().length > 1 ? appliedIndex : inspection.settledIndex,
+      // Continuous backup may have used another member's files.
+      beforeInstall: ({ usesBackup, index }) =>
+        usesBackup && provenance.recordCopy(memberId, index),
+    });
   }
 
   /** Suspends the snapshot records. After a success, that lasts until the restart. */
@@ -158,12 +146,13 @@ export class Repair {
   }
 
   #reportFailure(): void {
-    const { log, fallback } = this.#deps;
+    const { log, options, members } = this.#deps;
+    const facts = { options, ids: this.#deps, members: members.all() };
     let error = this.#fetchError;
     if (this.#rebuildError !== "") {
       error +=
-        `, and the database cannot be rebuilt (${this.#rebuildError}). If that cannot be ` +
-        `fixed, stop this member and ${fallback.nextStep()}`;
+        `, and the database cannot be rebuilt automatically (${this.#rebuildError}). If that cannot be ` +
+        `fixed, stop this member; ${nextStep(lastResort(facts), facts)}`;
     }
     if (error !== this.lastError) log.warn("failed to repair this member", { error });
     this.lastError = error;
@@ -250,7 +239,7 @@ export class Repair {
 
 export interface RepairSource {
   readonly sender: Pick<SnapshotSender, "isSendingTo" | "sendForRepair">;
-  readonly consistency: Pick<ConsistencyCheck, "mayHaveDiverged" | "onSnapshotWithheld">;
+  readonly consistency: { readonly mayHaveDiverged: boolean; onSnapshotWithheld(to: bigint): void };
 }
 
 export function handleStartRepair(

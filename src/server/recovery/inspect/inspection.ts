@@ -1,0 +1,380 @@
+// Collects the facts about a data directory that may be damaged. It reads every file, and locks and
+// changes none. Startup comes here only after it has failed, so an intact member pays nothing.
+
+import { resolve } from "node:path/posix";
+import { STEP_US, type Steps } from "../../../base/job.ts";
+import { maxOf } from "../../../base/lists.ts";
+import type { Disk, File } from "../../../io/io.ts";
+import { fileSizeBytes } from "../../../io/io.ts";
+import { Members } from "../../../state/members.ts";
+import { FileRecords } from "../../../state/mvcc/file-records.ts";
+import { View } from "../../../storage/bolt/db.ts";
+import { type Meta, readValidMetas } from "../../../storage/bolt/meta.ts";
+import { hasChecksums } from "../../../storage/checksum.ts";
+import { type DataDirOptions, localRecordsOf, memberPaths } from "../../../storage/data-dir.ts";
+import type { LocalRecord } from "../../../storage/local-record-table.ts";
+import { ALL_RECORDS, Records } from "../../../storage/local-record-table.ts";
+import type { LocalRecords } from "../../../storage/local-records.ts";
+import { Bucket, MetaKey, readUint64, wasLastAppliedByQuorate } from "../../../storage/schema.ts";
+import {
+  parseSnapName,
+  readV2Dump,
+  snapshotDbFileName,
+} from "../../../storage/snapshot/snapshots.ts";
+import type { V2Membership } from "../../../storage/snapshot/v2-store.ts";
+import { hintedAppliedIndex } from "../../../storage/store.ts";
+import { verifySteps } from "../../../storage/verify.ts";
+import { NO_SNAPSHOT, type WalSnapshot } from "../../../storage/wal/read-log.ts";
+import type { WalEntry } from "../../../storage/wal/record.ts";
+import {
+  readEntries,
+  scanWal,
+  termAt,
+  UNREADABLE,
+  type WalScan,
+} from "../../../storage/wal/scan.ts";
+import { hasWal } from "../../../storage/wal/segment.ts";
+import { decodeMetadata } from "../../../wire/generated/messages/etcdserver.ts";
+import { EntryType } from "../../../wire/generated/messages/raft.ts";
+import { decodeLegacyRequest } from "../../../wire/legacy-request.ts";
+import { replayMembers, snapFileMembers } from "../../snapshots/logged-members.ts";
+import { findV2Keys } from "../../snapshots/v2-data.ts";
+import { skippingBadBlocks, unlessDamaged } from "./damaged-reads.ts";
+import { type PageEvidence, pageEvidence } from "./leaf-merge.ts";
+import { scanPages } from "./page-scan.ts";
+
+/**
+ * A larger file may have data, even if its meta pages lead to none.
+ * @fixed by the size of a new database
+ */
+const BLANK_PAGES = 8;
+
+/** The state that one of a database file's two meta pages describes. */
+export interface Commit {
+  readonly path: string;
+  readonly meta: Meta;
+  /** Undefined if it is unreadable. */
+  readonly appliedIndex: number | undefined;
+  /** The term of the last applied entry, or 0 if it is unknown. */
+  readonly term: number;
+  /** False if etcd wrote this state, in which case only its structure can be verified. */
+  readonly hasChecksums: boolean;
+  readonly hasKeys: boolean;
+  /** Reliable only if the commit passes `verifyCommit`. */
+  readonly membership: V2Membership | undefined;
+}
+
+/** What the files say about the data. A lone database file has an empty WAL. */
+export interface Sources {
+  /** Reads the damaged files despite bad blocks. */
+  readonly disk: Disk;
+  /** From the WAL's metadata. */
+  readonly ids: { readonly memberId: bigint; readonly clusterId: bigint } | undefined;
+  readonly wal: WalScan;
+  readonly database: {
+    /** `db`, or `db.corrupted` if only that file has any data. */
+    readonly path: string;
+    readonly exists: boolean;
+    readonly isSetAside: boolean;
+    /** True if the WAL's newest snapshot is ahead of it. */
+    readonly isOutdated: boolean;
+    /** Those with a valid meta page, newest first. */
+    readonly commits: readonly Commit[];
+    /** Why the newest commit fails verification. Undefined for a missing or empty file. */
+    readonly corruption: string | undefined;
+    /** Computed from the newest commit's keys and values, if its tree is well-formed. */
+    readonly checksum: number | undefined;
+  };
+}
+
+export interface Inspection extends Sources {
+  readonly options: DataDirOptions;
+  readonly hasWal: boolean;
+  /** True if the member has two directories, and one of them is empty. */
+  readonly mayBeUnmounted: boolean;
+  readonly isHalfRestored: boolean;
+  /** The database of the WAL's newest snapshot, if it was received but not installed. */
+  readonly received: Commit | undefined;
+  /** The highest index that the database or the WAL shows to be committed. */
+  readonly committedIndex: number;
+  /** The last entry that no leader can overwrite, according to the WAL alone. */
+  readonly settledIndex: number;
+  /** The best available membership at the end of the log. Names and URLs may be empty. */
+  readonly members: V2Membership["members"];
+  /** Undefined if the database is usable. */
+  readonly pages: PageEvidence | undefined;
+  readonly snapFileIndex: number;
+  /** The last committed entry in the `*.wal.broken` files, which etcd leaves when it truncates. */
+  readonly dropped: { readonly index: number; readonly term: number };
+  readonly records: OwnRecords;
+}
+
+/** The local records that have the WAL's IDs. */
+interface OwnRecords {
+  /** The member had applied this entry when it wrote the latest record. */
+  readonly stampIndex: number;
+  readonly acknowledgedIndex: number;
+  readonly restored: { readonly index: number; readonly revision: number } | undefined;
+  readonly lastBackup: string | undefined;
+  /** Set with continuous backup. Empty if the record is corrupted. */
+  readonly timeline: string | undefined;
+}
+
+/** Either file may be missing. @throws an I/O error */
+export function* inspectSources(
+  realDisk: Disk,
+  paths: { readonly database: string; readonly corrupted?: string; readonly wal: string },
+): Steps<Sources> {
+  const unreadable = new Map<string, Set<number>>();
+  const disk = skippingBadBlocks(realDisk, unreadable);
+  const { corrupted } = paths;
+  const isSetAside =
+    corrupted !== undefined && disk.exists(corrupted) && isBlank(disk, paths.database);
+  const path = isSetAside ? corrupted : paths.database;
+  const commits = readCommits(disk, path);
+  const { problem, checksum } = commits[0] ? yield* verifyCommit(disk, commits[0]) : {};
+  let corruption = problem;
+  if (commits.length === 0 && !isBlank(disk, path))
+    corruption = "both meta pages are corrupted (invalid database)";
+  const [badOffset] = unreadable.get(path) ?? [];
+  if (badOffset !== undefined) corruption = `${UNREADABLE} at offset ${badOffset}`;
+  const appliedIndex = lastAppliedIndex(commits);
+  const wal = yield* scanWal(disk, paths.wal, { appliedIndex, unreadable });
+  const metadata = unlessDamaged(() => wal.metadata && decodeMetadata(wal.metadata));
+  const snapshot = wal.snapshots.at(-1) ?? NO_SNAPSHOT;
+  // Before etcd 3.5, a restore produced a database with keys but without an applied index.
+  const isOutdated = appliedIndex < snapshot.index && !(appliedIndex === 0 && commits[0]?.hasKeys);
+  const exists = disk.exists(path);
+  return {
+    disk,
+    ids: metadata && { memberId: metadata.nodeID, clusterId: metadata.clusterID },
+    wal,
+    database: { path, exists, isSetAside, isOutdated, commits, corruption, checksum },
+  };
+}
+
+/** @throws an I/O error */
+export function* inspect(
+  realDisk: Disk,
+  options: DataDirOptions,
+  records: LocalRecords = localRecordsOf(realDisk, options),
+): Steps<Inspection> {
+  const paths = memberPaths(options);
+  const sources = yield* inspectSources(realDisk, paths);
+  const { disk, wal, database } = sources;
+  const [newest] = database.commits;
+  const verified = database.corruption || database.isOutdated ? undefined : newest;
+  const snapshot = wal.snapshots.at(-1) ?? NO_SNAPSHOT;
+  const { members, changeIndex } = yield* latestMembers(disk, paths.snap, wal, verified);
+  const commit = wal.hardState?.commit ?? 0;
+  const hasLog = hasWal(disk, paths.wal);
+  const names = disk.isDirectory(paths.snap) ? disk.list(paths.snap) : [];
+  const broken = yield* scanWal(disk, paths.wal, { suffix: ".broken" });
+  const droppedIndex = broken.hardState?.commit ?? 0;
+  const log = { snapshot, lastIndex: wal.lastIndex };
+  return {
+    ...sources,
+    options,
+    hasWal: hasLog,
+    mayBeUnmounted: options.walDir !== undefined && (!hasLog || names.length === 0),
+    isHalfRestored:
+      !database.corruption &&
+      newest !== undefined &&
+      wal.snapshots.length > 0 &&
+      isHalfRestored(disk, options, newest, newest.membership?.members.length ?? 0, log),
+    received: readCommits(disk, `${paths.snap}/${snapshotDbFileName(snapshot.index)}`)[0],
+    committedIndex: Math.max(lastAppliedIndex(database.commits), commit),
+    settledIndex: members.length === 1 && changeIndex <= commit ? wal.lastIndex : commit,
+    members: members.length > 0 ? members : (newest?.membership?.members ?? []),
+    pages: verified && !database.isSetAside ? undefined : yield* readPageEvidence(sources),
+    snapFileIndex: lastSnapFileIndex(disk, options),
+    dropped: { index: droppedIndex, term: termAt(broken, droppedIndex) ?? Infinity },
+    records: readOwnRecords(records, sources),
+  };
+}
+
+/**
+ * Reports whether a database is fresh from a restore, and the log is not the one that the restore
+ * wrote. Only a restore has keys as soon as its members are added, and a snapshot in term 1.
+ */
+export function isHalfRestored(
+  disk: Disk,
+  options: DataDirOptions,
+  { appliedIndex = Infinity, hasKeys }: Pick<Commit, "appliedIndex" | "hasKeys">,
+  memberCount: number,
+  { snapshot, lastIndex }: { readonly snapshot: WalSnapshot; readonly lastIndex: number },
+): boolean {
+  if (!hasKeys || appliedIndex > memberCount) return false;
+  const { wal } = memberPaths({ ...options, walDir: undefined });
+  const hasOtherLog = resolve(options.walDir ?? wal) !== resolve(wal) && hasWal(disk, wal);
+  return snapshot.term !== 1 || (hasOtherLog && lastIndex > snapshot.index);
+}
+
+function* readPageEvidence({ disk, database, wal }: Sources): Steps<PageEvidence> {
+  const file = database.exists ? disk.open(database.path, { mode: "read" }) : undefined;
+  try {
+    return pageEvidence(yield* scanPages(file, { isWellFormed: false, wal }));
+  } finally {
+    file?.close();
+  }
+}
+
+/** Ignores the files that a leader or a recovery may have supplied, which precede their record. */
+export function lastSnapFileIndex(disk: Disk, options: DataDirOptions): number {
+  const { snap } = memberPaths(options);
+  const names = disk.isDirectory(snap) ? disk.list(snap) : [];
+  return names
+    .map((name) => parseSnapName(name)?.index ?? 0)
+    .filter((index) => !names.includes(snapshotDbFileName(index)))
+    .reduce((highest, index) => Math.max(highest, index), 0);
+}
+
+/** Returns the applied index of the newest commit in which it is readable, or 0. */
+export function lastAppliedIndex(commits: readonly Commit[]): number {
+  return commits.find(({ appliedIndex }) => appliedIndex !== undefined)?.appliedIndex ?? 0;
+}
+
+/** Reads a few pages of each commit, newest first. A missing file has none. */
+export function readCommits(disk: Disk, path: string): Commit[] {
+  if (!disk.exists(path)) return [];
+  const file = disk.open(path, { mode: "read" });
+  try {
+    return readValidMetas(file).map((meta) => ({ path, meta, ...readCommit(file, meta) }));
+  } finally {
+    file.close();
+  }
+}
+
+function readCommit(file: File, meta: Meta): Omit<Commit, "path" | "meta"> {
+  const view = View.open(file, meta);
+  const records = new FileRecords({ db: { view, sizeBytes: meta.pageCount * meta.pageSize } });
+  const numberAt = (key: Uint8Array): number | undefined =>
+    unlessDamaged(() => readUint64(records.get(Bucket.meta, key) ?? new Uint8Array(8)));
+  const index = numberAt(MetaKey.consistentIndex);
+  // Quorate stores the index twice, so a flipped bit cannot pass for evidence of lost entries.
+  const isCredible = !hasChecksums(view) || index === unlessDamaged(() => hintedAppliedIndex(view));
+  return {
+    appliedIndex: isCredible ? index : undefined,
+    term: numberAt(MetaKey.term) ?? 0,
+    hasChecksums:
+      hasChecksums(view) && unlessDamaged(() => wasLastAppliedByQuorate(records)) !== false,
+    hasKeys: unlessDamaged(() => view.bucket(Bucket.key)?.rootPage().count ?? 0) !== 0,
+    membership: unlessDamaged(() => {
+      // A garbled cluster version must not pass for an invalid downgrade.
+      const members = new Members(records, { maxLearners: Infinity, serverVersion: "Infinity" });
+      members.restore();
+      return {
+        members: members.all(),
+        removed: members.removed(),
+        version: members.clusterVersion,
+      };
+    }),
+  };
+}
+
+/** Reads all pages of a commit, and returns the first problem. @throws an I/O error */
+export function* verifyCommit(
+  disk: Disk,
+  { path, meta }: Commit,
+): Steps<{ problem?: string | undefined; checksum?: number }> {
+  const file = disk.open(path, { mode: "read" });
+  try {
+    if (meta.pageCount * meta.pageSize > file.sizeBytes()) {
+      const size = `${file.sizeBytes()} bytes, but has ${meta.pageCount} pages`;
+      return { problem: `the file is truncated to ${size}` };
+    }
+    const steps = verifySteps(file, View.open(file, meta), { maxProblems: 1 });
+    for (;;) {
+      const step = unlessDamaged(() => steps.next());
+      if (step === undefined) return { problem: "a page is malformed" };
+      if (step.done === true) {
+        const [problem] = step.value.problems;
+        const isWhole = problem === undefined || problem.startsWith("checksum mismatch");
+        return isWhole ? { problem, checksum: step.value.sums.records } : { problem };
+      }
+      yield STEP_US;
+    }
+  } finally {
+    file.close();
+  }
+}
+
+/** True if the file is missing or empty, or is the new database that a failed startup leaves. */
+function isBlank(disk: Disk, path: string): boolean {
+  if (!disk.exists(path)) return true;
+  const commits = readCommits(disk, path);
+  if (commits.length > 0) {
+    return (
+      commits.length === 2 &&
+      commits.every(
+        ({ appliedIndex, hasKeys, meta }) =>
+          appliedIndex === 0 && !hasKeys && meta.pageCount <= BLANK_PAGES,
+      )
+    );
+  }
+  return fileSizeBytes(disk, path) === 0;
+}
+
+function* latestMembers(
+  disk: Disk,
+  snapDirectory: string,
+  wal: WalScan,
+  verified: Commit | undefined,
+): Steps<{ members: V2Membership["members"]; changeIndex: number }> {
+  const snapshot = wal.snapshots.at(-1) ?? { index: 0, confState: undefined };
+  const { voters = [], learners = [] } = snapshot.confState ?? {};
+  const unnamed = [...voters, ...learners].map((id) => ({
+    id,
+    name: "",
+    peerUrls: [],
+    clientUrls: [],
+    isLearner: learners.includes(id),
+  }));
+  const after = Math.max(snapshot.index, verified?.appliedIndex ?? 0);
+  const known =
+    after > snapshot.index
+      ? verified?.membership
+      : unlessDamaged(() => snapFileMembers({ disk, snapDirectory, snapshot }));
+  const start = known ?? { members: unnamed, removed: [], version: undefined };
+  const entries: WalEntry[] = [];
+  for (const entry of readEntries(disk, wal, { after, last: wal.lastIndex })) {
+    if (entry.type === EntryType.EntryConfChange) entries.push(entry);
+    yield 1 + (entry.data.length >> 10);
+  }
+  const replay = { entries, appliedIndex: Infinity, maxLearners: Infinity };
+  const members = unlessDamaged(() => replayMembers(start, replay)?.all()) ?? start.members;
+  return { members, changeIndex: entries.at(-1)?.index ?? 0 };
+}
+
+function readOwnRecords(records: LocalRecords, { ids, wal }: Sources): OwnRecords {
+  // A restored member discards the old records when it first starts, and then leaves term 1.
+  const isOwn = (record: LocalRecord<unknown>): boolean =>
+    !(wal.mayBeRestored && wal.hardState?.term === 1) &&
+    !(ids && records.isForeign(record, { ...ids, lastIndex: Infinity }));
+  const read = <Value>(record: LocalRecord<Value>) =>
+    isOwn(record) ? records.read(record) : undefined;
+  const files = ALL_RECORDS.filter(isOwn).map((record) => records.inspect(record));
+  const stamps = files.map((file) => (file.kind === "valid" && file.stamp?.index) || 0);
+  return {
+    stampIndex: maxOf(stamps, 0),
+    acknowledgedIndex: read(Records.lostEntries) ?? 0,
+    restored: read(Records.restored),
+    lastBackup: read(Records.lastBackup),
+    timeline: records.inspect(Records.timeline).kind === "corrupted" ? "" : read(Records.timeline),
+  };
+}
+
+/** Returns the keys of etcd's v2 store that would be lost if the database were replaced. */
+export function* readV2Keys({ disk, options, wal, database }: Inspection): Steps<string[]> {
+  // A startup has already made this check if Quorate has applied entries to the database.
+  if (database.commits.some(({ hasChecksums, appliedIndex }) => hasChecksums && appliedIndex))
+    return [];
+  const after = wal.snapshots.at(-1)?.index ?? 0;
+  const entries: WalEntry[] = [];
+  for (const entry of readEntries(disk, wal, { after, last: wal.lastIndex })) {
+    if (decodeLegacyRequest(entry.data) !== undefined) entries.push(entry);
+    yield 1 + (entry.data.length >> 10);
+  }
+  const { snap } = memberPaths(options);
+  return findV2Keys(disk.isDirectory(snap) ? readV2Dump(disk, snap, after) : undefined, entries);
+}

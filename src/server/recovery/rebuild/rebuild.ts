@@ -1,0 +1,427 @@
+// Builds the best database that a member's files still allow, and collects the facts for its
+// verdict. Startup, the quarantine, `etcdutl doctor` and `etcdutl recover` all run this code:
+//
+//   1. Replay the WAL on a base, which is an intact earlier state of the same history (replay.ts).
+//   2. Only for an operator: add the old file's pages and the rest of the WAL (salvage.ts).
+//
+// A database that etcd wrote is no base if the disk is under suspicion, because a lost write can
+// leave a well-formed tree with the wrong contents. Step 2 checks it against the WAL instead.
+
+import { dirname } from "node:path/posix";
+import type { Steps } from "../../../base/job.ts";
+import type { File } from "../../../io/io.ts";
+import { removeQuietly } from "../../../io/io.ts";
+import { attempt, isProgrammingError, runInSlices, type Task } from "../../../io/task.ts";
+import { checkDiskSpace, DiskSpaceError, WAL_RESERVE_BYTES } from "../../../storage/disk-space.ts";
+import { reachFrom, termAt } from "../../../storage/wal/scan.ts";
+import { type Commit, type Inspection, readCommits, verifyCommit } from "../inspect/inspection.ts";
+import { pageEvidence } from "../inspect/leaf-merge.ts";
+import { type Leaf, type PageScan, scanPages } from "../inspect/page-scan.ts";
+import { findLoss, isForeign, isRejected } from "../judge/plan.ts";
+import { CONFIRMED, contradictedIf, type Facts, unknownIf, weakest } from "../judge/verdict.ts";
+import { Doubts } from "./doubts.ts";
+import { checkArchive, fetchOwnBackup } from "./own-backup.ts";
+import { compareWithLog, compareWithPages, replay } from "./replay.ts";
+import { type Draft, salvage } from "./salvage.ts";
+import { copyCommit, loadOffline, type RebuildDeps, withBackend } from "./scratch.ts";
+
+const OTHER_HISTORY = "it is not from the same history as the WAL";
+
+interface Base {
+  readonly name: string;
+  /** Undefined for an empty store. */
+  readonly commit?: Commit;
+  readonly index: number;
+  /** True if the WAL or a local record names it, or if a startup would run on it. */
+  readonly isOwn: boolean;
+}
+
+interface RebuildOptions {
+  /** The database to create. The caller removes it. */
+  readonly path: string;
+  /** Later entries are not needed. */
+  readonly lastIndex: number;
+  /**
+   *   replay    only step 1
+   *   salvage   both steps
+   *   intact    both steps, but nothing suggests that the disk has lost writes
+   */
+  readonly mode: "replay" | "salvage" | "intact";
+  /** A scratch copy of the operator's snapshot. */
+  readonly snapshotPath?: string | undefined;
+}
+
+export interface Rebuilt extends Draft {
+  readonly facts: Facts;
+  /** The keys whose damaged record has lost against a verified one. */
+  readonly correctedKeys: readonly string[];
+  /** Why sources were not used, as clauses. */
+  readonly failures: readonly string[];
+  readonly usesBackup: boolean;
+  /** False if nothing is left of a database that was in use until the end. */
+  readonly hasCurrentPages: boolean;
+}
+
+/**
+ * Changes no file other than those whose names begin with `options.path`.
+ * @throws Error if there is no result, or the disk is full or failing
+ */
+export function rebuild(
+  deps: RebuildDeps,
+  inspection: Inspection,
+  options: RebuildOptions,
+): Task<Rebuilt> {
+  return new Rebuild(deps, inspection, options).run();
+}
+
+/** Returns the intact states in the data directory. */
+export function* findBases(inspection: Inspection): Steps<Base[]> {
+  const { disk, wal, database, received } = inspection;
+  const bases: Base[] = [];
+  for (const commit of [received, ...(isRejected(inspection) ? [] : database.commits)]) {
+    if (!commit?.appliedIndex) continue;
+    const isVerified = commit === database.commits[0] && !database.corruption;
+    if (!isVerified && (yield* verifyCommit(disk, commit)).problem) continue;
+    const name = commit === database.commits[1] ? "its previous commit" : commit.path;
+    bases.push({
+      name,
+      commit,
+      index: commit.appliedIndex,
+      isOwn: commit === received || !database.isOutdated,
+    });
+    break;
+  }
+  if (!wal.mayBeRestored && (reachFrom(wal, 0) > 0 || (wal.isEndIntact && wal.lastIndex === 0)))
+    bases.push({ name: "an empty store", index: 0, isOwn: true });
+  return bases;
+}
+
+class Rebuild {
+  readonly #deps: RebuildDeps;
+  readonly #inspection: Inspection;
+  readonly #options: RebuildOptions;
+  readonly #files: File[] = [];
+  readonly #failures: string[] = [];
+  readonly #correctedKeys = new Set<string>();
+  /** The databases that may have records that the pages lack, by path. */
+  readonly #donors = new Map<string, Pick<Base, "name" | "isOwn">>();
+  readonly #backupPath: string;
+  readonly #rejectedPath: string;
+  /** True if the WAL provably leads to other records than the database has. */
+  #hasForked = false;
+
+  constructor(deps: RebuildDeps, inspection: Inspection, options: RebuildOptions) {
+    this.#deps = deps;
+    this.#inspection = inspection;
+    this.#options = options;
+    this.#backupPath = `${options.path}-backup`;
+    this.#rejectedPath = `${options.path}-rejected`;
+  }
+
+  *run(): Task<Rebuilt> {
+    try {
+      return yield* this.#run();
+    } finally {
+      for (const file of this.#files) file.close();
+      for (const path of [this.#backupPath, this.#rejectedPath])
+        removeQuietly(this.#deps.disk, path);
+    }
+  }
+
+  *#run(): Task<Rebuilt> {
+    const { disk, clock } = this.#deps;
+    const inspection = this.#inspection;
+    const { wal, database } = inspection;
+    const { path, mode, lastIndex } = this.#options;
+    const scan = yield* this.#scan(database.path, !database.corruption);
+    const pages = mode === "intact" ? undefined : pageEvidence(scan);
+    const loss = findLoss({ ...inspection, pages });
+    const backup = mode === "intact" ? CONFIRMED : yield* checkArchive(this.#deps, inspection);
+    const isEndLost = loss !== undefined || backup.status === "contradicted";
+    // Each remaining entry creates at most one revision.
+    const isBehindPages = ({ index, revision }: Draft): boolean =>
+      !isRejected(inspection) &&
+      revision + Math.max(0, wal.lastIndex - index) < (pages?.revision ?? 0);
+
+    let draft = yield* this.#replayBestBase(scan, isEndLost);
+    if (
+      mode !== "replay" &&
+      (!draft || draft.index < Math.max(lastIndex, pages?.index ?? 0) || isBehindPages(draft))
+    )
+      draft = yield* this.#salvage(scan, draft);
+    if (draft === undefined)
+      throw new Error(
+        this.#failures.join("; ") || "the WAL does not reach back to an intact state or backup",
+      );
+    const [result] = readCommits(disk, path);
+    const { problem } = result
+      ? yield* runInSlices(clock, verifyCommit(disk, result))
+      : { problem: "it is empty" };
+    if (problem !== undefined) throw new Error(`the rebuilt database is corrupted: ${problem}`);
+    const end = weakest(
+      contradictedIf(loss, loss?.problem ?? ""),
+      draft.facts.end,
+      contradictedIf(draft.index > wal.lastIndex, `the WAL lacks entry ${draft.index}`),
+      contradictedIf(
+        isBehindPages(draft),
+        `the database's pages have revision ${pages?.revision}, which the WAL does not reach`,
+      ),
+      // A crash alone does not damage a database, so this write may have been acknowledged.
+      unknownIf(
+        mode !== "intact" && wal.tornOffset !== undefined,
+        "the WAL ends with an incomplete write",
+      ),
+    );
+    const { dropped } = inspection;
+    const history = weakest(
+      draft.facts.history,
+      contradictedIf(
+        mode !== "intact" &&
+          dropped.term < (termAt(wal, Math.min(dropped.index, wal.lastIndex)) ?? 0),
+        "an earlier startup dropped committed entries, which are in a *.wal.broken file",
+      ),
+    );
+    return {
+      ...draft,
+      facts: { ...draft.facts, history, end, backup },
+      correctedKeys: [...this.#correctedKeys],
+      failures: this.#failures,
+      usesBackup: this.#donors.has(this.#backupPath),
+      hasCurrentPages: (scan.roots[0]?.index ?? 0) >= (wal.snapshots.at(-1)?.index || 1),
+    };
+  }
+
+  /** Tries the bases in the order of how far a replay gets. Backups are fetched only if needed. */
+  *#replayBestBase(scan: PageScan, isEndLost: boolean): Task<Draft | undefined> {
+    const { wal, records } = this.#inspection;
+    const { mode, lastIndex, snapshotPath } = this.#options;
+    const found = yield* runInSlices(this.#deps.clock, findBases(this.#inspection));
+    const bases = found.filter(({ commit }) => commit?.hasChecksums !== false || mode === "intact");
+    if (snapshotPath !== undefined)
+      bases.push(yield* this.#addCopy(snapshotPath, "the snapshot", false));
+    // The more entries a replay has, the more likely it is that an older etcd has applied some.
+    const isEnough = ({ isOwn, commit, index }: Base): boolean =>
+      isOwn && commit !== undefined && reachFrom(wal, index) >= lastIndex;
+    if (
+      (records.lastBackup ?? records.timeline) !== undefined &&
+      (isEndLost || !bases.some(isEnough))
+    ) {
+      const backup = yield* this.#unlessUnusable("the backups", this.#fetchBackup());
+      if (backup !== undefined) bases.push(backup);
+    }
+    bases.sort(
+      (a, b) =>
+        reachFrom(wal, b.index) - reachFrom(wal, a.index) ||
+        Number(b.isOwn) - Number(a.isOwn) ||
+        b.index - a.index,
+    );
+    for (const base of bases) {
+      const draft = yield* this.#unlessUnusable(base.name, this.#replayOn(base, scan));
+      if (draft !== undefined) return draft;
+    }
+    return undefined;
+  }
+
+  *#unlessUnusable<Result>(name: string, task: Task<Result>): Task<Result | undefined> {
+    const result = yield* attempt(task);
+    if (!(result instanceof Error)) return result;
+    // A bug, or a full or failing local disk, is no reason to settle for a worse result.
+    const isLocal =
+      "path" in result && `${result.path}`.startsWith(this.#inspection.options.dataDir);
+    if (isProgrammingError(result as unknown) || isLocal || result instanceof DiskSpaceError)
+      throw result;
+    this.#failures.push(`${name}: ${result.message}`);
+    return undefined;
+  }
+
+  *#fetchBackup(): Task<Base> {
+    const { mode, lastIndex } = this.#options;
+    yield* fetchOwnBackup(
+      this.#deps,
+      this.#inspection,
+      this.#backupPath,
+      mode === "replay" ? lastIndex : Infinity,
+    );
+    return yield* this.#addCopy(this.#backupPath, "a backup", true);
+  }
+
+  *#addCopy(path: string, name: string, isOwn: boolean): Task<Base> {
+    const { disk, clock } = this.#deps;
+    const [commit] = readCommits(disk, path);
+    if (commit === undefined) throw new Error(`${name} is not a database`);
+    const { problem } = yield* runInSlices(clock, verifyCommit(disk, commit));
+    if (problem !== undefined) throw new Error(`${name} is corrupted: ${problem}`);
+    this.#donors.set(path, { name, isOwn: false });
+    return { name, commit, isOwn, index: commit.appliedIndex ?? 0 };
+  }
+
+  /** Step 1. @throws Error if the base is unusable, or another source contradicts the result */
+  *#replayOn({ name, commit, index, isOwn }: Base, scan: PageScan): Task<Draft> {
+    const [deps, inspection] = [this.#deps, this.#inspection];
+    const { disk, clock } = deps;
+    const { wal, database, received } = inspection;
+    const { path, mode } = this.#options;
+    if (
+      commit &&
+      (isForeign(inspection, commit) ||
+        (commit.hasChecksums && commit.term < (termAt(wal, index) ?? 0)))
+    )
+      throw new Error(OTHER_HISTORY);
+    disk.remove(path);
+    const { pageCount = 0, pageSize = 0 } = (commit ?? database.commits[0])?.meta ?? {};
+    checkDiskSpace(disk, dirname(path), "the rebuild", pageCount * pageSize, WAL_RESERVE_BYTES);
+    if (commit) yield* copyCommit(inspection.disk, commit, path);
+    const usesPages =
+      mode !== "intact" && !isRejected(inspection) && !(commit && commit === received);
+    // Comparing a commit with its own copy would prove nothing.
+    const [root] = scan.roots;
+    const witness =
+      usesPages &&
+      root &&
+      root.index > (commit?.path === database.path || database.isOutdated ? index : 0)
+        ? root
+        : undefined;
+    // The WAL's commit index can lag behind the entry at which the result can be verified.
+    const lastIndex = Math.max(this.#options.lastIndex, witness?.hasChecksums ? witness.index : 0);
+    const { tie, replayed, overlap } = yield* withBackend(deps, path, function* (backend) {
+      const state = yield* loadOffline(deps, backend);
+      const tie = yield* runInSlices(clock, compareWithLog(inspection, state, backend, index));
+      // A member that has been running on its database has no better one.
+      if (tie === "differs" && !(mode === "intact" && isOwn)) throw new Error(OTHER_HISTORY);
+      const replayed = yield* replay(deps, inspection, {
+        path,
+        backend,
+        state,
+        lastIndex,
+        witness,
+        isByQuorate: commit?.hasChecksums === true,
+      });
+      const overlap = usesPages
+        ? yield* runInSlices(clock, compareWithPages(scan, backend))
+        : undefined;
+      return { tie, replayed, overlap };
+    });
+    const { comparison, rules } = replayed;
+    const isMatch = comparison === "match";
+    if (!isOwn && !isMatch && !(tie === "agrees" && termAt(wal, index)))
+      throw new Error("nothing shows that the WAL continues it");
+    const isProven = isOwn && rules === CONFIRMED;
+    if (
+      comparison === "mismatch" ||
+      (!isMatch && overlap?.hasForked) ||
+      (comparison === "other users" && !isProven)
+    ) {
+      this.#hasForked ||= isProven && overlap?.hasForked === true;
+      disk.rename(path, this.#rejectedPath);
+      this.#donors.set(this.#rejectedPath, { name: "a replay of the WAL", isOwn: false });
+      throw new Error(
+        "replaying the WAL on it does not reproduce the database's checksum or contents",
+      );
+    }
+    if (commit && this.#donors.has(commit.path))
+      this.#donors.set(commit.path, { name, isOwn: true });
+    for (const key of overlap?.keys ?? []) this.#correctedKeys.add(key);
+    const proof = isMatch ? ", which reproduce the database's checksum" : "";
+    // Damage explains a difference only in a file that is damaged.
+    const isDisputed =
+      !isMatch && !database.corruption && (comparison === "other users" || overlap?.keys.size);
+    return {
+      ...replayed,
+      doubts: new Doubts(),
+      sources: [
+        commit ? `${name}, as of entry ${index}` : name,
+        ...(replayed.index > index
+          ? [`WAL entries ${index + 1} to ${replayed.index}${proof}`]
+          : []),
+      ],
+      facts: {
+        access: CONFIRMED,
+        rules,
+        integrity: unknownIf(
+          commit?.hasChecksums === false,
+          `etcd wrote ${name} without checksums`,
+        ),
+        history: weakest(
+          unknownIf(
+            !isOwn && !isMatch,
+            `nothing proves that ${name} is from this cluster, and not from another with the same IDs`,
+          ),
+          unknownIf(
+            !isMatch && (tie === "doubtful" || tie === "differs"),
+            `${name} lacks values that the WAL has written`,
+          ),
+          unknownIf(isDisputed, "the database looks intact, but differs from the WAL"),
+        ),
+        continuity: contradictedIf(
+          replayed.index < this.#options.lastIndex,
+          `the WAL lacks entry ${replayed.index + 1}`,
+        ),
+        end: CONFIRMED,
+      },
+    };
+  }
+
+  /** Step 2. */
+  *#salvage(scan: PageScan, base: Draft | undefined): Task<Draft> {
+    const [deps, inspection] = [this.#deps, this.#inspection];
+    const { wal, database } = inspection;
+    const [root] = scan.roots;
+    const donated: Leaf[] = [];
+    const sources: string[] = [];
+    for (const [path, { name, isOwn }] of this.#donors) {
+      // A record that both have shows that they share their history up to its revision.
+      const { sharedRevision, keys, hasForked } = yield* withBackend(deps, path, (backend) =>
+        runInSlices(deps.clock, compareWithPages(scan, backend)),
+      );
+      if (!isOwn && sharedRevision === 0 && path === this.#options.snapshotPath) {
+        throw new Error(
+          "nothing shows that the snapshot is from this member's history; repeat without " +
+            '--snapshot, or restore the snapshot alone with "etcdutl snapshot restore"',
+        );
+      }
+      for (const leaf of (yield* this.#scan(path, /* isWellFormed */ true)).leaves) {
+        if (
+          leaf.standing === "current" &&
+          (isOwn || (leaf.page && leaf.lastMain <= sharedRevision))
+        )
+          donated.push({ ...leaf, standing: "free", isVerified: true });
+      }
+      for (const key of hasForked ? [] : keys) this.#correctedKeys.add(key);
+      if (sharedRevision > 0) sources.push(`${name}, for records that the database has lost`);
+    }
+    const usable = this.#hasForked ? { ...inspection, wal: { ...wal, runs: [] } } : inspection;
+    const draft = yield* salvage(deps, usable, { ...this.#options, scan, base, donated });
+    const history = weakest(
+      contradictedIf(
+        this.#hasForked,
+        "the WAL leads to other data than the database, and was not used",
+      ),
+      contradictedIf(
+        isRejected(inspection) && root,
+        "the database is intact but quarantined, so it may have diverged from the other members",
+      ),
+      contradictedIf(
+        root && root.term > (termAt(wal, root.index) ?? Infinity),
+        "the WAL ends with entries that a later leader had overwritten",
+      ),
+      draft.facts.history,
+      unknownIf(
+        this.#donors.has(this.#rejectedPath),
+        `a replay of the WAL differs from ${database.path}, which is preferred`,
+      ),
+    );
+    return {
+      ...draft,
+      facts: { ...draft.facts, history },
+      sources: [...draft.sources, ...sources],
+    };
+  }
+
+  *#scan(path: string, isWellFormed: boolean): Task<PageScan> {
+    const { disk, wal } = this.#inspection;
+    const { clock, onProgress } = this.#deps;
+    const file = disk.exists(path) ? disk.open(path, { mode: "read" }) : undefined;
+    if (file !== undefined) this.#files.push(file);
+    return yield* runInSlices(clock, scanPages(file, { isWellFormed, wal, onProgress }));
+  }
+}

@@ -1,0 +1,236 @@
+// Replays the WAL with the state machine, and collects the evidence that the result is right.
+//
+// Apply is deterministic, but older versions of etcd apply a few requests differently. Our rules
+// were in force if the cluster version was ours, because no member is older, and throughout the
+// term of the leader that raised it. They also were for the rest of a term in which Quorate has
+// written the database.
+
+import { dirname } from "node:path/posix";
+import { ETCD_VERSION } from "../../../base/etcd-version.ts";
+import type { Steps } from "../../../base/job.ts";
+import { latin1 } from "../../../base/latin1.ts";
+import type { Disk } from "../../../io/io.ts";
+import { SLICE_MS } from "../../../io/job-queue.ts";
+import { nextIteration, type Task } from "../../../io/task.ts";
+import { compareMajorMinor, encodeConfState } from "../../../state/members.ts";
+import type { State } from "../../../state/state.ts";
+import type { Backend } from "../../../storage/backend.ts";
+import { View } from "../../../storage/bolt/db.ts";
+import { readValidMetas } from "../../../storage/bolt/meta.ts";
+import { storedChecksums } from "../../../storage/checksum.ts";
+import { checkDiskSpace, WAL_RESERVE_BYTES } from "../../../storage/disk-space.ts";
+import { Bucket } from "../../../storage/schema.ts";
+import type { WalEntry } from "../../../storage/wal/record.ts";
+import { reachFrom, readEntries, termAt } from "../../../storage/wal/scan.ts";
+import { decodeKeyValue } from "../../../wire/generated/codecs/kv.ts";
+import { AlarmType } from "../../../wire/generated/enums/rpc-maintenance.ts";
+import { decodeLegacyRequest } from "../../../wire/legacy-request.ts";
+import { applyOffline, NO_CONF_STATE } from "../../backup/replayer.ts";
+import type { Sources } from "../inspect/inspection.ts";
+import { mergeLeaves } from "../inspect/leaf-merge.ts";
+import type { PageScan } from "../inspect/page-scan.ts";
+import {
+  AUTH_BUCKETS,
+  hasAuthBuckets,
+  type Root,
+  readBucket,
+  type SmallBucket,
+  verifiedRecordsChecksum,
+} from "../inspect/roots.ts";
+import { type Fact, unknownIf } from "../judge/verdict.ts";
+import { isAuthChange, isAuthorized } from "./access.ts";
+import { MAX_LISTED_KEYS } from "./doubts.ts";
+import { operationOf, possibleWrites, requestOf } from "./log-evidence.ts";
+import { commit, type RebuildDeps, recordOf } from "./scratch.ts";
+
+/** @fixed because it decides which foreign databases are noticed */
+const COMPARED_ENTRIES = 10_000;
+
+export interface Replayed {
+  readonly index: number;
+  readonly revision: number;
+  readonly rules: Fact;
+  /** How the state compared with the witness. Only one with a valid checksum gives "mismatch". */
+  readonly comparison: "match" | "mismatch" | "other users" | "none";
+}
+
+interface ReplayTarget {
+  readonly path: string;
+  readonly backend: Backend;
+  readonly state: State;
+  readonly lastIndex: number;
+  /** True if Quorate has applied the state's last entry. */
+  readonly isByQuorate: boolean;
+  /** A root of the old database, whose state the replay should reproduce on its way. */
+  readonly witness?: Root | undefined;
+}
+
+/** Applies and commits the entries up to `lastIndex` or the first gap. */
+export function* replay(deps: RebuildDeps, sources: Sources, target: ReplayTarget): Task<Replayed> {
+  const { disk, clock, onProgress } = deps;
+  const { path, backend, state, witness } = target;
+  const after = backend.appliedIndex;
+  const last = Math.min(target.lastIndex, reachFrom(sources.wal, after));
+  const hasOurVersion = (): boolean =>
+    compareMajorMinor(state.members.clusterVersion ?? "3.0", ETCD_VERSION) >= 0;
+  let ourTerm = target.isByQuorate ? termAt(sources.wal, after) : undefined;
+  let hasOurRules = hasOurVersion();
+  /** The first request that other rules may have applied, unless it has been confirmed since. */
+  let doubtful: WalEntry | undefined;
+  let comparison =
+    after === witness?.index ? yield* compare(disk, sources, target, witness) : "none";
+  // A quarantined member votes while it rebuilds, so the replay must yield.
+  let pauseAtMs = clock.monotonicMs() + SLICE_MS;
+  for (const entry of readEntries(sources.disk, sources.wal, { after, last })) {
+    // The WAL has lost the entries that overwrote this one.
+    if (entry.term < backend.term) break;
+    yield* applyOffline(state, backend, entry);
+    const request = requestOf(entry);
+    // Only etcd 3.5 and older write these, whatever version a restored database names.
+    if (decodeLegacyRequest(entry.data)) hasOurRules = false;
+    else if (request?.clusterVersionSet) hasOurRules = hasOurVersion();
+    else if (request && !request.clusterMemberAttrSet && !hasOurRules && entry.term !== ourTerm)
+      doubtful ??= entry;
+    if (entry.index === witness?.index) comparison = yield* compare(disk, sources, target, witness);
+    const isConfirmed = entry.index === witness?.index && comparison === "match";
+    if (isConfirmed && witness.hasChecksums) ourTerm = entry.term;
+    if (isConfirmed || (hasOurRules && doubtful?.term === entry.term)) doubtful = undefined;
+    if (clock.monotonicMs() < pauseAtMs) continue;
+    // The size of a lost database is unknown, and a quarantined member still appends to its WAL.
+    checkDiskSpace(disk, dirname(path), "the rebuild", backend.uncommittedBytes, WAL_RESERVE_BYTES);
+    onProgress?.(entry.index - after, last - after, "replaying the WAL");
+    yield* nextIteration(clock);
+    pauseAtMs = clock.monotonicMs() + SLICE_MS;
+  }
+  backend.setConfState(encodeConfState({ ...NO_CONF_STATE, ...state.members.confState() }));
+  yield* commit(backend);
+  return {
+    index: backend.appliedIndex,
+    revision: state.mvcc.currentRevision,
+    rules: unknownIf(
+      doubtful,
+      `an older etcd may have applied the entries from ${doubtful?.index} on differently`,
+    ),
+    comparison,
+  };
+}
+
+/** Compares all replicated state, except for the values that depend on a member's flags. */
+function* compare(
+  disk: Disk,
+  { database }: Sources,
+  { path, backend }: ReplayTarget,
+  witness: Root,
+): Task<Replayed["comparison"]> {
+  yield* commit(backend);
+  const isEqual = (name: SmallBucket): boolean => {
+    const { entries } = readBucket(witness, name);
+    let count = 0;
+    backend.forEach(name, () => void count++);
+    return (
+      count === entries.length &&
+      entries.every(([key, value]) => {
+        const found = backend.get(name, key);
+        return found && (!AUTH_BUCKETS.includes(name) || Buffer.compare(found, value) === 0);
+      })
+    );
+  };
+  const stored = verifiedRecordsChecksum(witness);
+  const hasSameUsers = AUTH_BUCKETS.every(isEqual);
+  if (hasSameUsers && [Bucket.lease, Bucket.alarm, Bucket.members].every(isEqual)) {
+    const file = disk.open(path, { mode: "read" });
+    try {
+      const sum = storedChecksums(View.open(file, readValidMetas(file)[0]!))?.records;
+      // If the stored checksum is what is damaged, the old records still add up to the right one.
+      if (sum !== undefined && (sum === stored || sum === database.checksum)) return "match";
+    } finally {
+      file.close();
+    }
+    // The replay finishes each compaction immediately.
+    if (witness.isCompacting) return "none";
+  }
+  if (stored !== undefined) return "mismatch";
+  return hasSameUsers || !hasAuthBuckets(witness) ? "none" : "other users";
+}
+
+/**
+ * Compares a state with the entries that should have led to it.
+ *
+ *   agrees     most keys that they put have such a value, which says nothing about older keys
+ *   doubtful   most do not
+ *   differs    it lacks a put that cannot have failed, or the authentication that they used
+ *   unknown    they put nothing
+ */
+export function* compareWithLog(
+  { disk, wal }: Sources,
+  state: State,
+  backend: Backend,
+  index: number,
+): Steps<"agrees" | "doubtful" | "differs" | "unknown"> {
+  const missing = new Set<string>();
+  const [shared, unshared] = [new Set<string>(), new Set<string>()];
+  const { isEnabled, revision } = state.authStore;
+  let previous = 0;
+  for (const entry of readEntries(disk, wal, { after: index - COMPARED_ENTRIES, last: index })) {
+    yield 5 + (entry.data.length >> 10);
+    if (entry.index !== previous + 1) missing.clear();
+    previous = entry.index;
+    const request = requestOf(entry);
+    if (request === undefined) continue;
+    if (!isEnabled && (request.header?.authRevision ?? 0) > revision) return "differs";
+    if (request.alarm || isAuthChange(entry)) missing.clear();
+    for (const write of possibleWrites(operationOf(request))) {
+      const put = write.requestPut;
+      const { key } = put ?? write.requestDeleteRange!;
+      const name = latin1(key);
+      const record = recordOf(state, backend, state.mvcc.index.find(key, 0, key.length));
+      missing.delete(name);
+      if (write.requestDeleteRange?.rangeEnd.length) {
+        missing.clear();
+        unshared.clear();
+      } else if (!put || put.ignoreValue || put.ignoreLease || (put.lease && !record))
+        unshared.delete(name);
+      else if (record?.lease === put.lease && Buffer.compare(record.value, put.value) === 0) {
+        shared.add(name);
+        unshared.delete(name);
+      } else if (state.alarms.list(AlarmType.NONE).length === 0) {
+        if (!shared.has(name)) unshared.add(name);
+        if (request.put && !put.lease && isAuthorized(state, entry)) missing.add(name);
+      }
+    }
+  }
+  // The WAL may have lost the entries that a later leader wrote over its last ones.
+  if (previous === index && backend.term <= (termAt(wal, index) ?? 0) && missing.size > 0)
+    return "differs";
+  if (shared.size + unshared.size === 0) return "unknown";
+  return shared.size > unshared.size ? "agrees" : "doubtful";
+}
+
+export interface Overlap {
+  /** The last revision up to which both have the same records. */
+  readonly sharedRevision: number;
+  /** The keys whose records differ. */
+  readonly keys: ReadonlySet<string>;
+  /** True if so many of the last records differ that damage cannot explain it. */
+  readonly hasForked: boolean;
+}
+
+/** Compares the records that both the pages and `backend` have. */
+export function* compareWithPages({ leaves }: PageScan, backend: Backend): Steps<Overlap> {
+  const keys = new Set<string>();
+  let [sharedRevision, balance] = [0, 0];
+  for (const { copies } of mergeLeaves(leaves)) {
+    yield 5;
+    const { main, sub, key, mayBeTorn } = copies[0]!;
+    if (!backend.findRecord(main, sub)) continue;
+    const found = backend.foundBytes.subarray(backend.foundStart, backend.foundEnd);
+    const isSame = copies.some(({ bytes }) => Buffer.compare(bytes, found) === 0);
+    const name = isSame ? "" : latin1(decodeKeyValue(found).key);
+    if (!isSame && keys.size < MAX_LISTED_KEYS) keys.add(name);
+    if (isSame) balance = Math.max(0, balance - 1);
+    else if (name !== latin1(key)) balance += 2;
+    else if (!mayBeTorn) balance++;
+    if (isSame && balance === 0 && key.length > 0) sharedRevision = main;
+  }
+  return { sharedRevision, keys, hasForked: balance > 2 };
+}

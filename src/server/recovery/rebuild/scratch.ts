@@ -1,0 +1,114 @@
+// The scratch database in which a rebuild takes place.
+
+import { ETCD_VERSION } from "../../../base/etcd-version.ts";
+import { silentLogger } from "../../../base/log.ts";
+import type { Disk } from "../../../io/io.ts";
+import { randomHashKey } from "../../../io/node-random.ts";
+import { finish, race, runInSlices, type Task, waitFor, withCleanup } from "../../../io/task.ts";
+import { DEFAULT_STATE_SETTINGS, State } from "../../../state/state.ts";
+import { Backend } from "../../../storage/backend.ts";
+import { View } from "../../../storage/bolt/db.ts";
+import { encodeMetaPage } from "../../../storage/bolt/meta.ts";
+import { fallbackMeta } from "../../../storage/checksum.ts";
+import { Bucket, MetaKey, readRevision } from "../../../storage/schema.ts";
+import { decodeKeyValue, type KeyValue } from "../../../wire/generated/codecs/kv.ts";
+import type { ArchiveSource } from "../../backup/archive-catalog.ts";
+import { MANUAL_COMMITS, type ReplayDeps } from "../../backup/replayer.ts";
+import type { Commit } from "../inspect/inspection.ts";
+
+const COPY_BYTES = 1024 * 1024;
+const MAX_UNCOMMITTED_BYTES = 8 << 20;
+
+export interface RebuildDeps extends Omit<ReplayDeps, "source" | "scratchDir"> {
+  /** Opens the backup destination. `location` is where the last backup went, if that is known. */
+  readonly openBackups?: ((location: string | undefined) => Promise<ArchiveSource>) | undefined;
+}
+
+/** Opens or creates a database for the duration of `use`, which must commit its changes. */
+export function* withBackend<Result>(
+  { disk, clock }: RebuildDeps,
+  path: string,
+  use: (backend: Backend) => Task<Result>,
+): Task<Result> {
+  // The backend never calls back after a failed commit, so the task races with its failure.
+  let fail = (_: Error): void => {};
+  const failure = waitFor<Result>((resume) => {
+    fail = resume;
+  });
+  const options = { disk, clock, log: silentLogger, path, ...MANUAL_COMMITS };
+  const opening = Backend.openSteps({ ...options, onFatal: (error) => fail(error) });
+  const backend = yield* runInSlices(clock, opening);
+  const closing = finish<void>((resume) => {
+    backend.freeze();
+    backend.close(resume);
+  });
+  return yield* withCleanup(race([failure, use(backend)]), closing);
+}
+
+/** Loads the state for `applyOffline`. @throws CorruptionError */
+export function* loadOffline(
+  { clock, random, settings }: RebuildDeps,
+  backend: Backend,
+): Task<State> {
+  // The saved key index does not know the compactions of the replay.
+  backend.setCheckpointId(0);
+  const loader = State.startLoading({
+    ...DEFAULT_STATE_SETTINGS,
+    ...settings,
+    records: backend,
+    log: silentLogger,
+    serverVersion: ETCD_VERSION,
+    hashKey: randomHashKey(random),
+    isAwaited: () => false,
+    onChanges() {},
+  });
+  yield* runInSlices(clock, loader.load());
+  backend.verifyRecordsChecksum(loader.recordsSum);
+  return loader.state;
+}
+
+export function* commit(backend: Backend): Task {
+  // The backend commits records only at the end of an entry.
+  backend.resetApplied(backend.appliedIndex, backend.term);
+  yield* waitFor((resume) => backend.commit(resume));
+}
+
+export function* commitIfLarge(backend: Backend): Task {
+  if (backend.uncommittedBytes >= MAX_UNCOMMITTED_BYTES) yield* commit(backend);
+}
+
+/** Copies a database file, and points both meta pages of the copy at one commit. */
+export function* copyCommit(disk: Disk, { path, meta }: Commit, targetPath: string): Task {
+  const source = disk.open(path, { mode: "read" });
+  try {
+    const target = disk.open(targetPath, { mode: "create" });
+    try {
+      const sizeBytes = meta.pageCount * meta.pageSize;
+      const buffer = new Uint8Array(Math.min(COPY_BYTES, sizeBytes));
+      for (let at = 0; at < sizeBytes; at += buffer.length) {
+        const chunk = buffer.subarray(0, source.read(buffer, at));
+        yield* finish((done) => target.write(chunk, at, done));
+      }
+      for (const page of [meta, fallbackMeta(View.open(source, meta))]) {
+        target.writeBlocking(encodeMetaPage(page), (page.txid % 2) * page.pageSize);
+      }
+      yield* finish((done) => target.sync(done));
+    } finally {
+      target.close();
+    }
+  } finally {
+    source.close();
+  }
+}
+
+/** Returns the current record of a key, given its slot in the index. */
+export function recordOf({ mvcc }: State, backend: Backend, slot: number): KeyValue | undefined {
+  if (!mvcc.findRecordOf(slot, mvcc.readRevision)) return undefined;
+  return decodeKeyValue(backend.foundBytes, backend.foundStart, backend.foundEnd);
+}
+
+/** Returns the revision at which a member would start. All changes must be committed. */
+export function currentRevision(backend: Backend): number {
+  const compacted = backend.get(Bucket.meta, MetaKey.scheduledCompactRev);
+  return Math.max(1, backend.lastRevision, compacted ? readRevision(compacted).main : 0);
+}

@@ -1,0 +1,131 @@
+// Cases in which a member once took the lack of evidence for proof.
+// test/compat/damaged-past.test.ts has those that need etcd's files.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { setImmediate } from "node:timers/promises";
+import { DATABASE, readFile } from "../../../test/simulation/corruption.ts";
+import { imageOf, segmentsOf } from "../../../test/simulation/damage/faults.ts";
+import { backupOf, restoreMember, runRecover } from "../../../test/simulation/restoring.ts";
+import type { SimFile } from "../../../test/simulation/sim-disk.ts";
+import { TestCluster } from "../../../test/simulation/test-cluster.ts";
+import { InvariantError } from "../../base/assert.ts";
+import { unlessDamaged } from "./inspect/damaged-reads.ts";
+import { reportText } from "./report.ts";
+
+const SMALL = { snapshotCount: 10, walSegmentBytes: 65_536 };
+const valueFor = (key: string): string => `<${key}>`.padEnd(500, "x");
+
+function write(cluster: TestCluster, prefix: string, count: number): void {
+  for (let at = 0; at < count; at++) {
+    cluster.put(cluster.leader!, `${prefix}/${at}`, valueFor(`${prefix}/${at}`));
+    assert.ok(cluster.awaitResponses());
+  }
+}
+
+/** Returns the error with which member 1 exits, or "" if it starts. */
+async function startupError(cluster: TestCluster): Promise<string> {
+  let message = "";
+  cluster.onFatal = (at, error) => {
+    message = error.message;
+    cluster.kill(at);
+  };
+  try {
+    cluster.launch(1);
+  } catch (error) {
+    cluster.onFatal(1, error as Error);
+  }
+  while (message === "" && !cluster.node(1).isUp) {
+    cluster.world.runFor(10);
+    await setImmediate();
+  }
+  return message;
+}
+
+function spoil(cluster: TestCluster, path: string, key: string): void {
+  const offset = Buffer.from(readFile(cluster.diskOf(1), path)).lastIndexOf(`<${key}>`);
+  const file = cluster.diskOf(1).open(path, { mode: "read" }) as SimFile;
+  file.spoilBlock(offset);
+  file.close();
+}
+
+test("a bug is not taken for damage", () => {
+  assert.equal(
+    unlessDamaged(() => JSON.parse("{")),
+    undefined,
+  );
+  for (const error of [new TypeError(), new RangeError(), new InvariantError()])
+    assert.throws(() => unlessDamaged(() => assert.fail(error)), error);
+});
+
+for (const snapshotCount of [10, 1000]) {
+  test(`a restore without --wal-dir is not undone (--snapshot-count ${snapshotCount})`, async () => {
+    const cluster = TestCluster.started({
+      size: 1,
+      options: { ...SMALL, snapshotCount, walDir: "/wal" },
+    });
+    write(cluster, "new", 15);
+    cluster.stop(1);
+    cluster.diskOf(1).remove("/data");
+    restoreMember(cluster.world, cluster.node(1).machine, backupOf(20), cluster.optionsOf(1));
+    assert.match(await startupError(cluster), /repeat the restore with --wal-dir \/wal/);
+    await assert.rejects(runRecover(cluster, 1), /different histories/);
+  });
+}
+
+test("a continuous backup that cannot be read does not count as agreeing", async () => {
+  const cluster = TestCluster.started({ size: 1, archive: true, options: SMALL });
+  write(cluster, "k", 3);
+  cluster.archive.awaitArchived();
+  cluster.stop(1);
+  cluster.diskOf(1).remove(DATABASE);
+  cluster.archive.bucket.files.clear();
+  assert.match(await startupError(cluster), /backup could not be checked.*etcdutl recover/);
+  assert.equal((await runRecover(cluster, 1)).report.verdict, "unverified");
+});
+
+test("the loss of a restored database is reported as total, and the revision still rises", async () => {
+  const cluster = new TestCluster({ size: 1, options: SMALL });
+  restoreMember(cluster.world, cluster.node(1).machine, backupOf(20), cluster.optionsOf(1), {
+    bumpRevision: 5e9,
+  });
+  const { mvcc } = cluster.start(1);
+  assert.ok(cluster.awaitReady());
+  write(cluster, "new", 10);
+  cluster.stop(1);
+  cluster.diskOf(1).remove(DATABASE);
+  const { report, newRevision } = await runRecover(cluster, 1);
+  assert.match(
+    reportText(report, "", 10),
+    /10 keys can be recovered.\nALL OTHER KEYS ARE LOST.* 10 {2}"new\/"/s,
+  );
+  assert.ok(newRevision > mvcc.currentRevision);
+});
+
+for (const [size, isRunning] of [
+  [3, true],
+  [1, true],
+  [1, false],
+] as const) {
+  test(`an unreadable block is repaired (size ${size}, running: ${isRunning})`, () => {
+    const cluster = TestCluster.started({ size, options: { ...SMALL, scrubIntervalMs: 1000 } });
+    write(cluster, "k", 30);
+    cluster.world.runFor(6000);
+    if (!isRunning) cluster.stop(1);
+    spoil(cluster, DATABASE, "k/5");
+    if (!isRunning) cluster.launch(1);
+    cluster.world.runFor(15_000);
+    assert.ok(cluster.diskOf(1).exists(`${DATABASE}.corrupted`));
+    assert.equal(cluster.read(cluster.member(1), "k/5"), valueFor("k/5"));
+  });
+}
+
+test("an unreadable block is not taken for the end of the WAL", async () => {
+  const cluster = TestCluster.started({ size: 1, options: { ...SMALL, snapshotCount: 1000 } });
+  write(cluster, "k", 30);
+  cluster.stop(1);
+  cluster.diskOf(1).remove(DATABASE);
+  spoil(cluster, segmentsOf(imageOf(cluster.diskOf(1))).at(-1)!, "k/29");
+  assert.match(await startupError(cluster), /last records may be lost.*etcdutl recover/);
+  assert.equal((await runRecover(cluster, 1)).report.verdict, "inexact");
+});

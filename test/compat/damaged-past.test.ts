@@ -1,0 +1,296 @@
+// Damages data directories that have a random past, and checks what startup, `doctor` and `recover`
+// make of them. The truth is the database that the last server left after a clean shutdown.
+//
+// DAMAGE_PASTS and DAMAGE_SEEDS set the number of pasts, and of damaged copies of each.
+
+import assert from "node:assert/strict";
+import { renameSync, rmSync, symlinkSync } from "node:fs";
+import { test } from "node:test";
+import { compareSync } from "bcryptjs";
+import { latin1 } from "../../src/base/latin1.ts";
+import { silentLogger } from "../../src/base/log.ts";
+import { UnusableDataError } from "../../src/base/unusable-data-error.ts";
+import { openBackups } from "../../src/cmd/etcdutl/recover.ts";
+import { runEtcdutl } from "../../src/cmd/etcdutl/root.ts";
+import type { Disk, File } from "../../src/io/io.ts";
+import { MemoryDisk } from "../../src/io/memory-disk.ts";
+import { NodeClock } from "../../src/io/node-clock.ts";
+import { attempt, runInSlices, toPromise } from "../../src/io/task.ts";
+import { boot } from "../../src/server/bootstrap/boot.ts";
+import { DRY_RUN_OPTIONS } from "../../src/server/bootstrap/dry-run.ts";
+import type { MemberOptions } from "../../src/server/options.ts";
+import { repairAtStartup } from "../../src/server/recovery/at-startup.ts";
+import { Recovery, type RecoveryOptions } from "../../src/server/recovery/offline.ts";
+import { type RecoveryReport, reportText } from "../../src/server/recovery/report.ts";
+import { FileRecords } from "../../src/state/mvcc/file-records.ts";
+import { openDatabase } from "../../src/storage/backup/backup.ts";
+import type { DataDirOptions } from "../../src/storage/data-dir.ts";
+import { AuthKey, type BucketName } from "../../src/storage/schema.ts";
+import { decodeUser } from "../../src/wire/generated/codecs/auth.ts";
+import { decodeKeyValue } from "../../src/wire/generated/codecs/kv.ts";
+import { decodeLease } from "../../src/wire/generated/codecs/lease.ts";
+import { etcdBinary } from "../../tools/stock.ts";
+import { SimRandom } from "../simulation/sim-random.ts";
+import { type Image, writeImage } from "../support/damage/images.ts";
+import { createPast, type Past } from "../support/damage/past.ts";
+import { MemoryConsole } from "../support/fake-etcdctl.ts";
+import { ROOT_LOGIN } from "../support/large-fixture.ts";
+import { OUR_ETCD } from "../support/member-process.ts";
+import { scaled, variants } from "../support/scale.ts";
+import { SEED } from "../support/seed.ts";
+import { temporaryDirectory } from "../support/temporary-directory.ts";
+
+const PAST_COUNT = Number(process.env["DAMAGE_PASTS"] ?? scaled(2, 40));
+const SEED_COUNT = Number(process.env["DAMAGE_SEEDS"] ?? 25);
+const VERSIONS = variants(["3.6", "3.7", "3.5", "3.5.16", "3.4"] as const, 2);
+const DB = "snap/db";
+/** The most keys that one page holds. */
+const PAGE_KEYS = 12;
+const root = temporaryDirectory("damaged-past");
+const clock = new NodeClock();
+
+function fileOf(bytes: Uint8Array): File {
+  const file = new MemoryDisk().open("/file", { mode: "create" });
+  file.writeBlocking(bytes, 0);
+  return file;
+}
+
+const checkedHashes = new Map<string, boolean>();
+
+/** The hashes cannot be compared, because etcd 3.4 does not log their salt. */
+function hasOwnPassword(name: string, hash: string): boolean {
+  if (!checkedHashes.has(hash))
+    checkedHashes.set(hash, compareSync(name === "root" ? ROOT_LOGIN.password : name, hash));
+  return checkedHashes.get(hash)!;
+}
+
+function contentsOf(file: File) {
+  const records = new FileRecords(openDatabase(file));
+  const keys = new Map<string, string>();
+  let revision = 0;
+  records.scanRecords(1, 0, (main, _, isTombstone, bytes, start, end) => {
+    const key = latin1(decodeKeyValue(bytes, start, end).key);
+    const { value, lease } = decodeKeyValue(bytes, start, end);
+    if (isTombstone) keys.delete(key);
+    else if (key !== "") keys.set(key, `${lease} ${latin1(value)}`);
+    revision = main;
+    return true;
+  });
+  const list = (bucket: BucketName, describe: (value: Uint8Array) => string): string[] => {
+    const items: string[] = [];
+    records.forEach(bucket, (_, value) => void items.push(describe(value)));
+    return items;
+  };
+  const access = {
+    isEnabled: records.get("auth", AuthKey.enabled)?.[0] === 1,
+    roles: list("authRoles", latin1),
+    users: list("authUsers", (value) => {
+      const { name, roles, password } = decodeUser(value);
+      return `${latin1(name)} ${roles} ${hasOwnPassword(latin1(name), latin1(password))}`;
+    }),
+  };
+  return {
+    revision,
+    state: { keys, access, leases: list("lease", (value) => `${decodeLease(value).id}`) },
+  };
+}
+
+/** Each changes the image, and returns how many keys that may cost. */
+const FAULTS: Record<string, (image: Image, past: Past, random: SimRandom) => number> = {
+  "db deleted": (image) => (image.delete(DB) ? Infinity : 0),
+  "db emptied": (image) => image.set(DB, Buffer.alloc(0)) && Infinity,
+  "meta pages zeroed": (image) => image.get(DB)!.fill(0, 0, 8192) && 0,
+  "page zeroed"(image, _, random) {
+    const { view, cache } = openDatabase(fileOf(image.get(DB)!)).db;
+    const top = view.bucket("key")!.rootPage();
+    const leaf = cache.page(top.child(random.below(top.count))).id;
+    const id = random.pick([
+      leaf,
+      leaf,
+      top.id,
+      view.meta.root,
+      view.bucket("lease")!.rootPage().id || leaf,
+    ]);
+    image.get(DB)!.fill(0, id * 4096, (id + 1) * 4096);
+    // Without the tree, compaction leaves no way to tell an outdated page from a current one.
+    return id === top.id || id === view.meta.root ? 3 * PAGE_KEYS : PAGE_KEYS;
+  },
+  "backup copied in": (image, { images }, random) =>
+    image.set(DB, random.pick(images.slice(0, -1)).get(DB)!) && Infinity,
+  "half of a restore"(image, { restored }) {
+    for (const name of image.keys()) if (!name.startsWith("wal/")) image.delete(name);
+    for (const [name, bytes] of restored) if (!name.startsWith("wal/")) image.set(name, bytes);
+    return Infinity;
+  },
+  "WAL deleted"(image) {
+    for (const name of image.keys()) if (name.endsWith(".wal")) image.delete(name);
+    return 0;
+  },
+};
+
+/** Returns "started", "repaired", or the error with which a member would exit. */
+async function startUp(
+  disk: Disk,
+  directories: DataDirOptions,
+  { backupDir }: Past,
+): Promise<string> {
+  const deps = {
+    io: { disk, clock, random: new SimRandom(1), network: undefined as never },
+    log: silentLogger,
+    options: { ...DRY_RUN_OPTIONS, ...directories } as MemberOptions,
+    openBackups: () => openBackups(backupDir),
+    onFatal: assert.fail,
+  };
+  const booted = await toPromise(attempt(runInSlices(clock, boot(deps))));
+  if (!(booted instanceof Error)) {
+    booted.backend.freeze();
+    await booted.disk.release();
+    return "started";
+  }
+  assert.ok(booted instanceof UnusableDataError, booted);
+  const result = await toPromise(attempt(repairAtStartup(deps, booted)));
+  if (!(result instanceof Error)) return "repaired";
+  assert.ok(result instanceof UnusableDataError, result);
+  return result.remedy!;
+}
+
+async function trial(past: Past, random: SimRandom, trace: string[]): Promise<string> {
+  const { images, backupDir } = past;
+  const truth = contentsOf(fileOf(images.at(-1)!.get(DB)!));
+  const image = new Map([...images.at(-1)!].map(([name, bytes]) => [name, Buffer.from(bytes)]));
+  const fault = random.pick([...Object.keys(FAULTS), "page zeroed", "page zeroed"]);
+  const maxLostKeys = FAULTS[fault]!(image, past, random);
+  const segment = [...image].findLast(([name]) => name.endsWith(".wal"))?.[1];
+  const hasHole = segment !== undefined && random.oneIn(4);
+  if (hasHole)
+    segment[Math.max(0, segment.indexOf("><", random.below(segment.lastIndexOf("><") + 2)))]! ^= 1;
+  const backups = random.pick(["current", "current", "old", "foreign", "unreachable"]);
+  rmSync(backupDir, { force: true });
+  symlinkSync(`${backupDir}.${backups}`, backupDir);
+  const snapshotNumber = random.below(6);
+  const directories = { dataDir: "/d", walDir: random.pick([undefined, "/wal"]) };
+  trace.push(`${fault}, hole: ${hasHole}, ${backups} backups, snapshot ${snapshotNumber}`);
+  const newDisk = (): Disk => {
+    const disk = new MemoryDisk();
+    writeImage(disk, "/d", image);
+    if (directories.walDir) disk.rename("/d/member/wal", directories.walDir);
+    return disk;
+  };
+  const read = (disk: Disk) => contentsOf(disk.open(`/d/member/${DB}`, { mode: "read" }));
+
+  let disk = newDisk();
+  const console = new MemoryConsole();
+  await runEtcdutl(["doctor", "/d", `--wal-dir=${directories.walDir ?? ""}`], {
+    disk,
+    clock,
+    console,
+  });
+  const startup = await startUp(disk, directories, past);
+  trace.push(startup, `${console.output}${console.errors}`);
+  if (startup === "started") {
+    // Startup's cheap checks cannot tell this from a crash, and the scrub finds a bad page later.
+    const isUndetectable =
+      fault === "half of a restore" ? past.firstOwn > 0 : /copied|^page/.test(fault);
+    assert.ok(isUndetectable, "startup has noticed nothing");
+  } else if (startup === "repaired") {
+    if (!hasHole) assert.doesNotMatch(fault, /copied|restore/, "an operator's file was replaced");
+    if (!/copied|restore/.test(fault))
+      assert.deepEqual(read(disk).state, truth.state, "a wrong automatic rebuild");
+  } else assert.ok(console.output.includes(startup), "doctor gives another next step");
+
+  disk = newDisk();
+  const snapshot = images.slice(0, -1)[snapshotNumber]?.get(DB);
+  let options: RecoveryOptions = {
+    ...directories,
+    bumpRevision: 1e9,
+    snapshot: snapshot && fileOf(snapshot),
+  };
+  for (;;) {
+    const recovery = new Recovery({ disk, clock, random, openBackups }, options);
+    const plan = await toPromise(attempt(recovery.plan()));
+    if (!(plan instanceof Error)) await toPromise(recovery.run());
+    recovery.close();
+    if (!(plan instanceof Error)) {
+      const { report } = plan;
+      if (plan.isNeedless || plan.isRepeat) return "needless";
+      trace.push(reportText(report, "", 10));
+      if (startup === "repaired") assert.equal(report.verdict, "exact", "the verdicts differ");
+      check(report, read(disk), { truth, maxLostKeys, options });
+      return startup === "repaired" ? "automatic" : report.verdict;
+    }
+    if (options.snapshot && /the snapshot/.test(plan.message))
+      options = { ...options, snapshot: undefined };
+    else if (/--disable-auth/.test(plan.message) && maxLostKeys > PAGE_KEYS)
+      options = { ...options, disablesAuth: true };
+    else if (/different histories/.test(plan.message) && /copied|restore/.test(fault))
+      return "rejected";
+    else throw plan;
+  }
+}
+
+type Contents = ReturnType<typeof contentsOf>;
+
+function check(
+  report: RecoveryReport,
+  { state, revision }: Contents,
+  {
+    truth,
+    maxLostKeys,
+    options,
+  }: { truth: Contents; maxLostKeys: number; options: RecoveryOptions },
+): void {
+  const { keys, access } = state;
+  if (report.verdict === "exact") assert.deepEqual(state, truth.state, "a wrong EXACT");
+  assert.ok(
+    access.isEnabled || !truth.state.access.isEnabled || options.disablesAuth,
+    "silently open",
+  );
+  assert.doesNotMatch(
+    access.users.join("\n"),
+    /^user\d root| false$/m,
+    "a denied request was applied",
+  );
+  assert.ok(
+    !keys.has("denied") || report.keys.get("denied") === "unauthorized",
+    "a denied put is not named",
+  );
+  if (report.access.status === "confirmed")
+    assert.deepEqual(access, truth.state.access, "no warning about the users");
+  const wrong = [...new Set([...keys.keys(), ...truth.state.keys.keys()])].filter(
+    (key) => keys.get(key) !== truth.state.keys.get(key),
+  );
+  assert.ok(wrong.length <= maxLostKeys, `too little was recovered: ${wrong}`);
+  // No fault here loses the last moments.
+  if (report.loss === "last" || (report.loss === "none" && !/older etcd/.test(`${report.reasons}`)))
+    assert.deepEqual(
+      wrong.filter((key) => !report.keys.has(key)),
+      [],
+      "the loss is understated",
+    );
+  assert.ok(revision > truth.revision, "the revision has gone backward");
+}
+
+let foreignBackups = root;
+for (let seed = SEED; seed < SEED + PAST_COUNT; seed++) {
+  test(`past ${seed}`, async (t) => {
+    const random = new SimRandom(seed);
+    const version = VERSIONS[seed % (VERSIONS.length + 1)];
+    const past = await createPast(
+      `${root}/${seed}`,
+      version ? etcdBinary(version) : OUR_ETCD,
+      random,
+    );
+    renameSync(past.backupDir, `${past.backupDir}.current`);
+    symlinkSync(foreignBackups, `${past.backupDir}.foreign`);
+    foreignBackups = `${past.backupDir}.current`;
+    const counts: Record<string, number> = {};
+    for (let number = 0; number < SEED_COUNT; number++) {
+      const trace = [`damage ${number}: ${past.steps.join("; ")}`];
+      const outcome = await trial(past, random.fork(`${number}`), trace).catch((cause: Error) => {
+        throw new Error(`${cause.message}\n${trace.join("\n")}`, { cause });
+      });
+      counts[outcome] = (counts[outcome] ?? 0) + 1;
+    }
+    t.diagnostic(JSON.stringify(counts));
+  });
+}
