@@ -12,7 +12,9 @@ import { attempt, type SupervisedRun, sleep, type Task, type TaskScope } from ".
 
 const MIN_RETRY_MS = 10_000;
 const MAX_RETRY_MS: number = 5 * 60_000;
-/** @fixed With the backoff, an error is reported once it has lasted for 30 s. */
+/** Outlasts an election. */
+const MIN_FAILING_MS = 30_000;
+/** @fixed a threshold for a decision, not a capacity */
 const MAX_TOLERATED_FAILURES = 2;
 /** Work is overdue after this many periods, and after the time that a large database may need. */
 const OVERDUE_FACTOR = 10;
@@ -28,12 +30,14 @@ interface Work {
   /** A noun, such as "database scrub". Any client may see it. */
   readonly name: string;
   readonly periodMs?: number;
+  readonly minRetryMs?: number;
+  readonly maxRetryMs?: number;
 }
 
 /** Runs `run` until it succeeds. It should succeed if its work is no longer needed. */
 export function* supervise<T>(
   { clock, tasks, log }: SupervisorDeps,
-  { name, periodMs = 0 }: Work,
+  { name, periodMs = 0, minRetryMs = MIN_RETRY_MS, maxRetryMs = MAX_RETRY_MS }: Work,
   run: () => Task<T>,
 ): Task<T> {
   const state: SupervisedRun = {
@@ -45,12 +49,12 @@ export function* supervise<T>(
   };
   tasks.supervised.add(state);
   try {
-    for (let delayMs = MIN_RETRY_MS; ; delayMs = Math.min(2 * delayMs, MAX_RETRY_MS)) {
+    for (let delayMs = minRetryMs; ; delayMs = Math.min(2 * delayMs, maxRetryMs)) {
       const result = yield* attempt(run());
       if (!(result instanceof Error)) return result;
       state.failures++;
+      if (result.message !== state.error) log.warn(`${name} failed`, { error: result.message });
       state.error = result.message;
-      log.warn(`${name} failed`, { error: result.message });
       yield* sleep(clock, delayMs);
     }
   } finally {
@@ -59,7 +63,11 @@ export function* supervise<T>(
 }
 
 /** Spawns a task that sleeps for the period and then supervises `run`, forever. */
-export function repeat(deps: SupervisorDeps, work: Required<Work>, run: () => Task<unknown>): void {
+export function repeat(
+  deps: SupervisorDeps,
+  work: Work & { periodMs: number },
+  run: () => Task<unknown>,
+): void {
   function* loop(): Task {
     for (;;) {
       yield* sleep(deps.clock, work.periodMs);
@@ -74,6 +82,7 @@ export function failingTasks({ clock, tasks }: SupervisorDeps): FailingTask[] {
   return [...tasks.supervised].flatMap(({ name, periodMs, startedMs, failures, error }) => {
     const durationMs = Math.round(clock.monotonicMs() - startedMs);
     const isOverdue = durationMs > Math.max(MIN_OVERDUE_MS, OVERDUE_FACTOR * periodMs);
-    return isOverdue || failures > MAX_TOLERATED_FAILURES ? { name, durationMs, error } : [];
+    const isFailing = failures > MAX_TOLERATED_FAILURES && durationMs >= MIN_FAILING_MS;
+    return isOverdue || isFailing ? { name, durationMs, error } : [];
   });
 }

@@ -77,9 +77,9 @@ export const PROBLEMS: Readonly<Record<ProblemCode, ProblemType>> = {
   "failed-requests": symptom(["WARNING", "CRITICAL"], "failed-requests"),
 
   /** The reporting member cannot reach a majority of the voters. */
-  "no-quorum": cause(["CRITICAL"], "no-leader", ["writes-not-committing"]),
+  "no-quorum": cause(["CRITICAL"], "no-leader", ["writes-not-committing", "task-failing"]),
   /** The reporting member reaches a majority of the voters, but has no leader. */
-  "no-leader": cause(["CRITICAL"], "no-leader", ["writes-not-committing"]),
+  "no-leader": cause(["CRITICAL"], "no-leader", ["writes-not-committing", "task-failing"]),
   /** A member does not respond on its peer URL. */
   "member-unreachable": cause(["WARNING"], "member-down", outage),
   /** A member was added but has never started. */

@@ -185,13 +185,6 @@ export class ConsistencyCheck {
     return this.mayHaveDiverged ? [...this.#withheldFrom] : [];
   }
 
-  /** Reports whether two consecutive periodic comparisons have had a member as a suspect. */
-  hasDiverged(id: bigint): boolean {
-    return [this.#checksumDetector, this.#hashKvDetector].some(({ confirmedFinding }) =>
-      confirmedFinding?.suspects.includes(id),
-    );
-  }
-
   start(): void {
     const { tasks, intervalMs } = this.#deps;
     if (intervalMs > 0) tasks.spawn("consistency check", this.#comparePeriodically());

@@ -21,7 +21,8 @@
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network, PeerResponse } from "../../io/io.ts";
-import { all, attempt, sleep, type Task, type TaskScope } from "../../io/task.ts";
+import { repeat } from "../../io/supervise.ts";
+import { all, attempt, type Task, type TaskScope } from "../../io/task.ts";
 import { quorumOf } from "../../raft/quorum.ts";
 import { idText, type MemberRecord } from "../../state/members.ts";
 import type { KeyValueHash } from "../../state/mvcc/hash.ts";
@@ -83,18 +84,18 @@ export class CorruptionCheck {
 
   /** Starts the periodic checks. */
   start(): void {
-    const { options, log, memberId, tasks } = this.#deps;
+    const { options, log, memberId } = this.#deps;
     if (options.corruptCheckMs > 0) {
       log.info("enabled corruption checking", {
         "local-member-id": idText(memberId),
         interval: `${options.corruptCheckMs / 1000}s`,
       });
-      const checks = this.#repeat(options.corruptCheckMs, () => this.checkNow());
-      tasks.spawn("corruption check", checks);
+      this.#repeat("corruption check", options.corruptCheckMs, () => this.checkNow());
     }
     if (options.compactHashCheckMs > 0) {
-      const checks = this.#repeat(options.compactHashCheckMs, () => this.#compactHashes.check());
-      tasks.spawn("compact hash check", checks);
+      this.#repeat("compact hash check", options.compactHashCheckMs, () =>
+        this.#compactHashes.check(),
+      );
     }
   }
 
@@ -132,6 +133,7 @@ export class CorruptionCheck {
     const failure = yield* attempt(this.#compareWithFollowers());
     if (failure instanceof Error) {
       this.#deps.log.warn("failed to check hash KV", { error: failure.message });
+      throw failure;
     }
   }
 
@@ -210,12 +212,11 @@ export class CorruptionCheck {
   }
 
   /** Repeats a check while this member is the leader. */
-  *#repeat(intervalMs: number, check: () => Task): Task {
-    const { clock, isLeader } = this.#deps;
-    for (;;) {
-      yield* sleep(clock, intervalMs);
+  #repeat(name: string, periodMs: number, check: () => Task): void {
+    const { isLeader } = this.#deps;
+    repeat(this.#deps, { name, periodMs }, function* (): Task {
       if (isLeader()) yield* check();
-    }
+    });
   }
 
   /** Computes HashKV at the current revision. @throws RpcFailure */

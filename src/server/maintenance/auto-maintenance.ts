@@ -16,6 +16,7 @@ import type { Logger } from "../../base/log.ts";
 import { Counter, Family } from "../../base/metrics.ts";
 import type { AutoMaintenanceMode } from "../../config/flags.ts";
 import type { Clock } from "../../io/io.ts";
+import { repeat, supervise } from "../../io/supervise.ts";
 import {
   attempt,
   Condition,
@@ -131,7 +132,7 @@ export class AutoMaintenance {
 
   start(): void {
     const { mode, tasks } = this.#deps;
-    if (this.#retention) tasks.spawn("auto-compaction", this.#compactForRetention(this.#retention));
+    if (this.#retention) this.#startRetention(this.#retention);
     if (mode === "off") return;
     for (const rule of RULES) tasks.spawn("auto-maintenance", this.#enforce(rule));
   }
@@ -148,71 +149,60 @@ export class AutoMaintenance {
     this.#changed.notify();
   }
 
-  *#compactForRetention(retention: Retention): Task {
-    const { clock, log, state, isLeader } = this.#deps;
+  #startRetention(retention: Retention): void {
+    const { mvcc } = this.#deps.state;
+    const periodMs = retention.intervalMs;
+    // Retries keep to the period, as in etcd, because each run also takes a sample.
+    const work = { name: "auto-compaction", periodMs, minRetryMs: periodMs, maxRetryMs: periodMs };
+    retention.sample(mvcc.currentRevision);
+    repeat(this.#deps, work, () => {
+      retention.sample(mvcc.currentRevision);
+      return this.#compactIfDue(retention);
+    });
+  }
+
+  *#compactIfDue(retention: Retention): Task {
+    const { clock, log, isLeader } = this.#deps;
     const what = `auto ${retention.setting.mode} compaction`;
-    retention.sample(state.mvcc.currentRevision);
-    for (;;) {
-      yield* sleep(clock, retention.intervalMs);
-      retention.sample(state.mvcc.currentRevision);
-      const beganMs = clock.monotonicMs();
-      const revision = isLeader() ? retention.dueRevision(beganMs) : undefined;
-      if (revision === undefined) continue;
-      const fields = { revision, ...retention.logFields };
-      log.info(`starting ${what}`, fields);
-      const result = yield* attempt(this.#proposeCompaction({ revision }));
-      const nowMs = clock.monotonicMs();
-      if (result instanceof Error) {
-        const interval = formatDurationMs(retention.intervalMs);
-        log.warn(`failed ${what}`, {
-          ...fields,
-          "retry-interval": interval,
-          error: result.message,
-        });
-      } else {
-        retention.markCompacted(revision, nowMs);
-        log.info(`completed ${what}`, { ...fields, took: formatDurationMs(nowMs - beganMs) });
-      }
+    const beganMs = clock.monotonicMs();
+    const revision = isLeader() ? retention.dueRevision(beganMs) : undefined;
+    if (revision === undefined) return;
+    const fields = { revision, ...retention.logFields };
+    log.info(`starting ${what}`, fields);
+    const result = yield* attempt(this.#proposeCompaction({ revision }));
+    if (result instanceof Error) {
+      const interval = formatDurationMs(retention.intervalMs);
+      log.warn(`failed ${what}`, { ...fields, "retry-interval": interval, error: result.message });
+      throw result;
     }
+    const nowMs = clock.monotonicMs();
+    retention.markCompacted(revision, nowMs);
+    log.info(`completed ${what}`, { ...fields, took: formatDurationMs(nowMs - beganMs) });
   }
 
   *#enforce(rule: Rule): Task {
-    const { clock, mode, policyInputs } = this.#deps;
+    const { clock } = this.#deps;
     const isUrgent = rule.name === "evict" || rule.name === "disarm";
     const { minRetryMs, maxRetryMs } = isUrgent ? URGENT_TIMING : ROUTINE_TIMING;
-    const evaluate = (): string | undefined =>
-      rule.action === "defragment" &&
-      [...this.#running].some(({ action }) => action === rule.action)
-        ? undefined
-        : rule.evaluate(policyInputs());
+    const evaluate = () => this.#evaluate(rule);
+    const work = {
+      name: `auto-maintenance (${rule.action})`,
+      periodMs: HISTORY_WINDOW_MS,
+      minRetryMs,
+      maxRetryMs,
+    };
     // A repack reads the whole file, which a member that has just started cannot afford.
     if (rule.name === "repack") yield* sleep(clock, minRetryMs);
     let retryMs = minRetryMs;
-    let loggedAtMs = Number.NEGATIVE_INFINITY;
+    const logged = { atMs: Number.NEGATIVE_INFINITY };
     for (;;) {
       yield* this.#changed.until(() => evaluate() !== undefined);
       // `check` is called from the apply loop.
       yield* nextIteration(clock);
-      const reason = evaluate();
-      if (reason === undefined) continue;
-      const beganMs = clock.monotonicMs();
-      const bytesBefore = this.#sizeFor(rule);
-      this.#running.add(rule);
-      const outcome = mode === "on" ? yield* attempt(this.#perform(rule)) : "observed";
-      this.#running.delete(rule);
-      const result = outcome instanceof Error ? `failed: ${outcome.message}` : outcome;
-      const isDone = result === "done";
-      if (isDone || (result !== "skipped" && beganMs - loggedAtMs >= LOG_REPEAT_MS)) {
-        loggedAtMs = isDone ? Number.NEGATIVE_INFINITY : beganMs;
-        const { action } = rule;
-        const revision = isDone && action === "compact" ? this.#compactedRevision : 0;
-        const sizes = { bytesBefore, bytesAfter: isDone ? this.#sizeFor(rule) : bytesBefore };
-        const tookMs = clock.monotonicMs() - beganMs;
-        this.#record({ action, reason, result, revision, ...sizes, tookMs });
-      }
-      this.check();
+      const result = yield* supervise(this.#deps, work, () => this.#runIfDue(rule, logged));
+      if (result === undefined) continue;
       // A file cannot always shrink, for example while a snapshot pins its last pages.
-      if (isDone && (rule.action !== "defragment" || evaluate() === undefined)) {
+      if (result === "done" && (rule.action !== "defragment" || evaluate() === undefined)) {
         retryMs = minRetryMs;
         // These two are soon due again, for little gain.
         if (rule.name === "expire" || rule.name === "repack")
@@ -222,6 +212,41 @@ export class AutoMaintenance {
         if (result !== "skipped") retryMs = Math.min(2 * retryMs, maxRetryMs);
       }
     }
+  }
+
+  #evaluate(rule: Rule): string | undefined {
+    const isBlocked =
+      rule.action === "defragment" &&
+      [...this.#running].some(({ action }) => action === rule.action);
+    return isBlocked ? undefined : rule.evaluate(this.#deps.policyInputs());
+  }
+
+  /** Returns undefined if the rule is not due. `logged` limits how often a result is repeated. */
+  *#runIfDue(
+    rule: Rule,
+    logged: { atMs: number },
+  ): Task<"done" | "skipped" | "observed" | undefined> {
+    const { clock, mode } = this.#deps;
+    const reason = this.#evaluate(rule);
+    if (reason === undefined) return undefined;
+    const beganMs = clock.monotonicMs();
+    const bytesBefore = this.#sizeFor(rule);
+    this.#running.add(rule);
+    const outcome = mode === "on" ? yield* attempt(this.#perform(rule)) : "observed";
+    this.#running.delete(rule);
+    const result = outcome instanceof Error ? `failed: ${outcome.message}` : outcome;
+    const isDone = result === "done";
+    if (isDone || (result !== "skipped" && beganMs - logged.atMs >= LOG_REPEAT_MS)) {
+      logged.atMs = isDone ? Number.NEGATIVE_INFINITY : beganMs;
+      const { action } = rule;
+      const revision = isDone && action === "compact" ? this.#compactedRevision : 0;
+      const sizes = { bytesBefore, bytesAfter: isDone ? this.#sizeFor(rule) : bytesBefore };
+      const tookMs = clock.monotonicMs() - beganMs;
+      this.#record({ action, reason, result, revision, ...sizes, tookMs });
+    }
+    this.check();
+    if (outcome instanceof Error) throw outcome;
+    return outcome;
   }
 
   #sizeFor({ action }: Rule): number {

@@ -238,7 +238,8 @@ test("while a member runs etcd, a divergence is reported and every copy is kept"
       cluster.world.runFor(60_000);
       assert.deepEqual(corruptMembers(cluster), []);
       for (const member of cluster.running.filter((peer) => peer !== etcd)) {
-        assert.ok(member.consistency.hasDiverged(diverged.id));
+        const { members } = cluster.report(cluster.numberOf(member));
+        assert.ok(members.find(({ id }) => id === diverged.id)!.diverged);
         assert.ok(!member.consistency.mayHaveDiverged, "it would withhold snapshots");
         assert.equal(cluster.read(member, "a") === "1", member !== diverged);
       }

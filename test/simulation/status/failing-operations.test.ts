@@ -9,6 +9,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { waitFor } from "../../../src/io/task.ts";
+import { Defragmenter } from "../../../src/server/maintenance/defragmenter.ts";
 import { SEED } from "../../support/seed.ts";
 import { CONTINUOUS_BACKUP } from "../features/archive.ts";
 import { autoMaintenanceOptions } from "../member-options.ts";
@@ -93,4 +95,17 @@ for (const destination of ["bucket", "directory"] as const) {
 test("an old WAL segment can be neither recycled nor removed", () => {
   const outcome = run("directory", (kind) => /^(rename|remove) .*\.wal$/.test(kind));
   assert.match(outcome, /log purge has been failing/);
+});
+
+test("auto-maintenance cannot defragment", (t) => {
+  t.mock.method(Defragmenter.prototype, "run", () => waitFor((resume) => resume(new Error("no"))));
+  const cluster = TestCluster.started({
+    size: 1,
+    options: autoMaintenanceOptions(/* quotaBackendBytes */ 4e6),
+  });
+  for (let n = 0; n < 30; n++) cluster.put(cluster.member(1), `key${n}`, "v".repeat(100_000));
+  assert.ok(cluster.awaitResponses());
+  cluster.delete(cluster.member(1), "a", "z");
+  cluster.world.runFor(30 * 60_000);
+  assert.match(cluster.report(1).summary, /auto-maintenance \(defragment\) has been failing/);
 });
