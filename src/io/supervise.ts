@@ -12,6 +12,8 @@ import { attempt, type SupervisedRun, sleep, type Task, type TaskScope } from ".
 
 const MIN_RETRY_MS = 10_000;
 const MAX_RETRY_MS: number = 5 * 60_000;
+/** The pause as a multiple of the failed attempt, so that retries spare a failing disk. */
+const IDLE_FACTOR = 10;
 /** Outlasts an election. */
 const MIN_FAILING_MS = 30_000;
 /** @fixed a threshold for a decision, not a capacity */
@@ -50,12 +52,14 @@ export function* supervise<T>(
   tasks.supervised.add(state);
   try {
     for (let delayMs = minRetryMs; ; delayMs = Math.min(2 * delayMs, maxRetryMs)) {
+      const beganMs = clock.monotonicMs();
       const result = yield* attempt(run());
       if (!(result instanceof Error)) return result;
       state.failures++;
       if (result.message !== state.error) log.warn(`${name} failed`, { error: result.message });
       state.error = result.message;
-      yield* sleep(clock, delayMs);
+      const idleMs = Math.min(IDLE_FACTOR * (clock.monotonicMs() - beganMs), maxRetryMs);
+      yield* sleep(clock, Math.max(delayMs, idleMs));
     }
   } finally {
     tasks.supervised.delete(state);

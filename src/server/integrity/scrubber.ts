@@ -118,7 +118,7 @@ export class Scrubber {
 
   *#run(): Task {
     const { clock, random, intervalMs } = this.#deps;
-    const work = { name: "database scrub", periodMs: intervalMs };
+    const work = { name: "database scrub", periodMs: intervalMs, maxRetryMs: intervalMs };
     for (;;) {
       const tookMs = yield* supervise(this.#deps, work, () => this.#completePass());
       const jitter = random.below(MAX_JITTER_PERCENT + 1) / 100;
