@@ -424,7 +424,7 @@ class FeatureSection {
 }
 
 class UnsafeSection {
-  readonly forceNewCluster: ServerFlag<boolean> = flag(
+  readonly forceNewCluster: MemberFlag<boolean> = flag(
     "force-new-cluster",
     bool,
     false,

@@ -56,6 +56,11 @@ function cachedDebianRoot(): string {
   return folder;
 }
 
+/** Containers that share a cgroup would take each other's services for their own. */
+const IN_OWN_CGROUP = `for tree in /sys/fs/cgroup /sys/fs/cgroup/systemd /sys/fs/cgroup/unified; do
+    if [ -e $tree/cgroup.procs ]; then mkdir -p $tree/$0-$$; echo $$ >$tree/$0-$$/cgroup.procs; fi
+  done; exec "$@"`;
+
 /** A container with a clean Debian system, a private network and the release files in /srv. */
 class Machine {
   readonly folder: string;
@@ -74,9 +79,22 @@ class Machine {
       : "--private-network";
     writeFileSync(join(this.folder, "etc/hostname"), `${name}\n`);
     const flags = ["--register=no", "--keep-unit", network, `--machine=${name}`];
-    this.#container = spawn("systemd-nspawn", [...flags, "-D", this.folder, "--boot"], {
-      stdio: "ignore",
-    });
+    this.#container = spawn(
+      "sh",
+      [
+        "-c",
+        IN_OWN_CGROUP,
+        `quorate-install-${name}`,
+        "systemd-nspawn",
+        ...flags,
+        "-D",
+        this.folder,
+        "--boot",
+      ],
+      {
+        stdio: "ignore",
+      },
+    );
   }
 
   /** With `neighbor`, both machines share a loopback network. */

@@ -125,7 +125,7 @@ async function compareVoters(
   if (voters.length === 1) return;
   const parts: Record<string, (attempt: number) => Promise<StateReader>> = {
     keys: (attempt) => keysReader(session, voters, attempt),
-    leases: async () => (voter) => readLeases(session, voter),
+    leases: () => leasesReader(session, voters),
     "users, roles or auth revisions": async () => (voter) => readAuth(session, voter),
   };
   for (const [part, newReader] of Object.entries(parts)) {
@@ -192,13 +192,20 @@ async function keysReader(
   };
 }
 
-async function readLeases(session: CtlSession, voter: Voter): Promise<string> {
-  await catchUp(session, voter);
-  const { leases } = await new Lease(voter.connection).leaseLeases(session.callOptions);
-  return leases
-    .map(({ id }) => String(id))
-    .sort()
-    .join();
+/**
+ * Leases come and go, so the members list them twice in the same order. A lease that one member has
+ * both times existed while each of the others responded once. The state is the set of those that a
+ * member lacks.
+ */
+async function leasesReader(session: CtlSession, voters: readonly Voter[]): Promise<StateReader> {
+  const seen = new Map(voters.map((voter) => [voter, new Set<bigint>()]));
+  const lasting = new Set<bigint>();
+  for (const [voter, ids] of [...seen, ...seen]) {
+    await catchUp(session, voter);
+    const { leases } = await new Lease(voter.connection).leaseLeases(session.callOptions);
+    for (const { id } of leases) (ids.has(id) ? lasting : ids).add(id);
+  }
+  return async (voter) => [...lasting].filter((id) => !seen.get(voter)!.has(id)).join();
 }
 
 async function readAuth(session: CtlSession, { endpoint, connection }: Voter): Promise<string> {

@@ -64,7 +64,11 @@ interface VersionMonitorDeps {
   readonly clock: Clock;
   readonly tasks: TaskScope;
   readonly log: Logger;
-  readonly options: { readonly electionMs: number; readonly downgradeCheckMs: number };
+  readonly options: {
+    readonly electionMs: number;
+    readonly downgradeCheckMs: number;
+    readonly forceNewCluster?: boolean;
+  };
   readonly memberId: bigint;
   readonly state: State;
   readonly admission: InternalWriter;
@@ -92,8 +96,9 @@ export class VersionMonitor {
    * member must stay out of Raft. An unreachable member counts as too old.
    */
   *awaitCompatiblePeers(): Task {
-    const { clock, log, state, memberId } = this.#deps;
-    if (!needsFullStop(state.members.clusterVersion)) return;
+    const { clock, log, state, memberId, options } = this.#deps;
+    // --force-new-cluster has removed the others, in entries that are not applied yet.
+    if (options.forceNewCluster || !needsFullStop(state.members.clusterVersion)) return;
     for (let logged = ""; ; yield* sleep(clock, PEER_RETRY_MS)) {
       const reports = yield* this.#queryVersions(silentLogger);
       // The others have already migrated, and may have removed a member since.

@@ -132,8 +132,8 @@ export class ConsistencyCheck {
   readonly #foreignUrls = new Set<string>();
   /** The members that have needed a snapshot during the current dispute. */
   readonly #withheldFrom = new Set<bigint>();
-  /** Whether each peer's latest response had checksums. */
-  readonly #hasChecksums = new Map<bigint, boolean>();
+  /** The peers whose latest response had no checksums. */
+  readonly #etcdPeers = new Set<bigint>();
   readonly #checksumDetector: DivergenceDetector;
   readonly #hashKvDetector: DivergenceDetector;
 
@@ -145,39 +145,37 @@ export class ConsistencyCheck {
       memberId,
       members: state.members,
       onOutvoted: (error: CorruptionError) => {
-        if (!quarantine.isEnabled || !this.#isAllQuorate) return;
+        if (!quarantine.isEnabled || !this.#mayAct) return;
         // Enter quarantine before dropping the disputes. In the opposite order, a crash in between
         // would leave the diverged data in service, with no record that it is disputed.
         quarantine.enter(error);
         provenance.concede();
       },
       raiseAlarm: () => {
-        if (!this.#isAllQuorate) return;
+        if (!this.#mayAct) return;
         // Member ID 0 means that the corrupted member is unknown.
         if (!state.alarms.isActive(AlarmType.CORRUPT)) corruption.raiseAlarm(0n);
       },
     };
     this.#checksumDetector = new DivergenceDetector(detectorDeps, "checksum");
-    this.#hashKvDetector = new DivergenceDetector(detectorDeps, "HashKV");
+    this.#hashKvDetector = new DivergenceDetector(
+      { ...detectorDeps, onOutvoted() {}, raiseAlarm() {} },
+      "HashKV",
+    );
   }
 
   /** The members that dispute this member's data (provenance.ts). */
   get disputedBy(): bigint[] {
-    return this.#heedsDisputes ? this.#deps.provenance.disputedBy : [];
+    return this.#mayAct ? this.#deps.provenance.disputedBy : [];
   }
 
   get mayHaveDiverged(): boolean {
-    return this.disputedBy.length > 0 || (this.#deps.provenance.isLost && this.#heedsDisputes);
+    return this.disputedBy.length > 0 || (this.#deps.provenance.isLost && this.#mayAct);
   }
 
-  get #heedsDisputes(): boolean {
-    const isMixed = this.#peers().some(({ id }) => this.#hasChecksums.get(id) === false);
-    return this.#deps.intervalMs > 0 && !isMixed;
-  }
-
-  /** False if a peer has not responded since startup, because it may run etcd. */
-  get #isAllQuorate(): boolean {
-    return this.#peers().every(({ id }) => this.#hasChecksums.get(id));
+  /** False while a peer was last seen running etcd, in which case a divergence is only reported. */
+  get #mayAct(): boolean {
+    return this.#deps.intervalMs > 0 && !this.#peers().some(({ id }) => this.#etcdPeers.has(id));
   }
 
   /** The members to which this member sends no snapshot because it may have diverged. */
@@ -451,9 +449,9 @@ export class ConsistencyCheck {
     );
     const results = yield* all(peers.map((peer) => this.#probePeer(peer, options)));
     const responses = results.filter((result) => result !== undefined);
-    for (const peer of responses) this.#hasChecksums.set(peer.member.id, !lacksChecksums(peer));
-    for (const id of this.#hasChecksums.keys()) {
-      if (this.#deps.state.members.find(id) === undefined) this.#hasChecksums.delete(id);
+    for (const peer of responses) {
+      if (lacksChecksums(peer)) this.#etcdPeers.add(peer.member.id);
+      else this.#etcdPeers.delete(peer.member.id);
     }
     return responses;
   }

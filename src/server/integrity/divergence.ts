@@ -15,7 +15,7 @@
 //   or unverified copies                       or for an operator
 //   no majority is possible                    raise the cluster-wide CORRUPT alarm
 //
-// While a member may run etcd, every finding is only logged and reported.
+// While a member runs etcd, every finding is only logged and reported.
 
 import { CorruptionError } from "../../base/corruption-error.ts";
 import type { Logger } from "../../base/log.ts";

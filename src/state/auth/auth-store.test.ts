@@ -15,6 +15,7 @@ import {
   encodeAuthUserAddRequest,
   encodeAuthUserChangePasswordRequest,
   encodeAuthUserDeleteRequest,
+  encodeAuthUserGrantRoleRequest,
   encodeAuthUserRevokeRoleRequest,
 } from "../../wire/generated/messages/rpc-auth.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
@@ -250,4 +251,24 @@ test("a login entry for a user without a password yields no token", () => {
   s.apply(RequestField.AuthUserAdd, request);
   authStore.isEnabled = true;
   assert.equal(authStore.logIn("bo", "token"), Errors.AuthFailed);
+});
+
+test("the state's checksum covers permissions and the auth revision, but not passwords", () => {
+  const checksumOf = (hashedPassword: string, ...grants: string[]): number => {
+    const s = new AuthFixture();
+    s.apply(RequestField.AuthUserAdd, encodeAuthUserAddRequest({ name: "root", hashedPassword }));
+    s.apply(
+      RequestField.AuthUserGrantRole,
+      encodeAuthUserGrantRoleRequest({ user: "root", role: "root" }),
+    );
+    s.apply(RequestField.AuthRoleAdd, encodeAuthRoleAddRequest(named("r")));
+    for (const grant of grants) s.permit("r", grant);
+    s.apply(RequestField.AuthEnable, new Uint8Array(0));
+    assert.equal(s.restarted().state.checksum, s.state.checksum);
+    return s.state.checksum;
+  };
+  const checksum = checksumOf("aaaa", "r a");
+  assert.equal(checksumOf("bbbb", "r a"), checksum);
+  assert.notEqual(checksumOf("aaaa", "rw a"), checksum);
+  assert.notEqual(checksumOf("aaaa", "r a", "r a"), checksum);
 });

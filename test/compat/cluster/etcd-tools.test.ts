@@ -29,7 +29,7 @@ for (const version of variants(["3.6", "3.4", "3.5.1", "3.5", "3.7"] as const, 1
     });
     context.after(() => cluster.close());
     const leader = await cluster.leader();
-    const { kv, auth } = leader.client;
+    const { kv, auth, lease } = leader.client;
     // The test's own client is authenticated by its certificate.
     for (const name of ["root", CLIENT_NAME]) {
       await auth.userAdd({ name, password: "secret" });
@@ -59,7 +59,10 @@ for (const version of variants(["3.6", "3.4", "3.5.1", "3.5", "3.7"] as const, 1
     assert.match(await ctl(`${revert} --yes`), /^0 (?!.*RangeStream)/s);
     assert.match(await ctl("get /app/ --prefix --print-value-only"), /^0 (x\n){10}$/);
 
-    const writer = setInterval(() => void put("/service/pg/status"), 50);
+    const writer = setInterval(
+      () => void Promise.all([put("/service/pg/status"), lease.leaseGrant({ ttl: 2 })]),
+      20,
+    );
     const busy = await Promise.all([ctl("top"), validate("--migration", ...peerTls)]);
     clearInterval(writer);
     assert.match(busy[0], /^0 .* \/service\/pg\/\n.* \/service\/pg\/status\n/s);

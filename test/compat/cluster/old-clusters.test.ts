@@ -96,6 +96,24 @@ test("etcd 3.4 survives a partial migration, migrates with a full stop, and goes
   });
 });
 
+test("the survivor of an etcd 3.4 cluster does not wait for the members that it has removed", async () => {
+  await withCluster(root, three("3.4"), [], async ({ members }) => {
+    const [first, second] = members as Three;
+    for (const member of members) await untilLogged(member, /capabilities for version 3\.4/);
+    await Promise.all(members.map((member) => member.stop("SIGTERM")));
+    first.start(["--force-new-cluster"], OUR_ETCD);
+    await first.untilHealthy(30_000);
+    await first.stop();
+    execFileSync(programPath("etcdutl"), [
+      "recover",
+      `--data-dir=${second.config.dataDir}`,
+      "--yes",
+    ]);
+    second.start([], OUR_ETCD);
+    await second.untilHealthy(30_000);
+  });
+});
+
 test("a cluster in NOSPACE migrates, and then accepts writes by itself", async () => {
   await withCluster(root, three("3.5.1"), ["--quota-backend-bytes=8000000"], async (cluster) => {
     const [first] = cluster.members as Three;

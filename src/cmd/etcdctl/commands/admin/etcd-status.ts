@@ -93,15 +93,21 @@ export function addEtcdReports(
   // A learner does not serve the member list.
   const views = etcd
     .filter(({ members }) => members.length > 0)
-    .map((facts) => ({ endpoint: facts.endpoint, report: reportOf(facts, etcd, others) }));
+    .flatMap((facts) => {
+      const report = reportOf(facts, etcd, others);
+      // A member that commits has a quorum, even if this client cannot see it.
+      const isBlind =
+        facts.metrics === "" && facts.own.waits?.commitMs === 0 && report.faultTolerance < 0;
+      return isBlind ? [] : { endpoint: facts.endpoint, report };
+    });
   const completed = others.map((result): EndpointResult => {
     const { endpoint, report } = result;
     const view = views.find((item) => item.report.header?.clusterId === report?.header?.clusterId);
     return report && view ? { endpoint, report: fillIn(report, view.report) } : result;
   });
-  if (views.length + completed.length > 0) return [...completed, ...views];
-  const failure = { kind: "connection", message: "it is a learner, so name a voter" } as const;
-  return etcd.map(({ endpoint }) => ({ endpoint, failure }));
+  if (views.length > 0 || others.some(({ report }) => report)) return [...completed, ...views];
+  const failure = { kind: "connection", message: "it responds, but too few voters do" } as const;
+  return [...etcd.map(({ endpoint }) => ({ endpoint, failure })), ...others];
 }
 
 function reportOf(
