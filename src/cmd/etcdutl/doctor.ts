@@ -620,8 +620,8 @@ function logPositionOf(inspection: Inspection): LogPosition {
 // member does when it starts on data written by etcd.
 
 const MEMBERSHIP_ADVICE =
-  "start the member with Quorate, which repairs it from the WAL; do not start etcd 3.6 or later " +
-  "on this data, because a stale learner or removed member could cause quorum loss";
+  "no action needed for Quorate, which corrects it at startup; etcd 3.6 and later would use the " +
+  "outdated record";
 
 function checkMembers(
   disk: Disk,

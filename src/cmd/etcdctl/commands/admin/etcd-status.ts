@@ -173,6 +173,12 @@ function reportOf(
   };
   const unknown = { uptimeMs: 0, leaderChanges: 0, heartbeatMs: 0 };
   const evaluation = evaluateCluster({ ...report, ...unknown, alarms });
+  for (const problem of evaluation.problems) {
+    if (!hasCode(problem, "no-space", "backend-quota")) continue;
+    problem.details.push(
+      "etcd keeps all history, unless a client or --auto-compaction-retention compacts it.",
+    );
+  }
   const problems = [
     ...versionProblems(members),
     ...evaluation.problems,

@@ -87,7 +87,7 @@ test("reclaim runs its steps in order, and touches no key", async () => {
     "      9.9 kB → 1.0 kB",
     "[3/4] Disarm the NOSPACE alarm",
     "[4/4] Check that writes succeed",
-    "Reclaimed 8.9 kB. The cluster accepts writes.",
+    "Reclaimed 8.9 kB in total. The cluster accepts writes.",
     "",
   ]);
   const writes = methodsOf(ran).filter((method) => !READ_ONLY.includes(method));

@@ -117,7 +117,9 @@ class Reclaim {
         );
       }
     }
-    this.#print(`Reclaimed ${humanSize(this.#reclaimedBytes)}. The cluster accepts writes.`);
+    this.#print(
+      `Reclaimed ${humanSize(this.#reclaimedBytes)} in total. The cluster accepts writes.`,
+    );
     return { result: "reclaimed", plan, reclaimedBytes: this.#reclaimedBytes };
   }
 
@@ -203,7 +205,7 @@ class Reclaim {
    */
   async #compact(voters: readonly MemberInfo[], revision: number): Promise<void> {
     for (const { endpoint, role } of voters) {
-      const kv = new Kv(await this.#session.clientFor(endpoint));
+      const kv = new Kv(await this.#session.clientFor(endpoint, { onFailure() {} }));
       try {
         await kv.compact({ revision, physical: true }, this.#session.longRunningOptions);
       } catch (error) {
