@@ -68,6 +68,7 @@ if [ "$1" = upgrade ] && dpkg --compare-versions "$2" lt ${MIN_PEER_VERSION}~ &&
   cat >&2 <<END
 etcd-server: not upgrading, because etcd $2 is running, and cannot share a cluster with Quorate.
 Run "systemctl stop etcd" on ALL members, and then install this package on each of them.
+Debian's package now restarts this member, as after any aborted upgrade.
 See usr/share/doc/etcd-server/docs/guides/migration.md in this package.
 END
   exit 1
@@ -103,6 +104,9 @@ fi
 if [ -d /run/systemd/system ]; then
   systemctl --system daemon-reload || true
   if [ -n "$2" ]; then action=restart; else action=start; fi
+  if dpkg --compare-versions "$2" lt-nl ${MIN_PEER_VERSION}~; then
+    echo "etcd-server: this member waits until all members run Quorate" >&2
+  fi
   deb-systemd-invoke "$action" etcd.service || true
 fi
 `,

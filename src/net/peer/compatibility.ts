@@ -5,7 +5,7 @@
 // Only major and minor versions are compared. Each member's version must be at least the other's
 // minimum cluster version.
 
-import type { Logger } from "../../base/log.ts";
+import type { Fields, Logger } from "../../base/log.ts";
 import type { PeerHandlers } from "../../io/io.ts";
 
 export const INCOMPATIBLE_VERSION = "incompatible version";
@@ -84,13 +84,23 @@ export function checkCompatibility(
   };
   const error = versionError(local, from, version, minVersion);
   if (error !== null) {
-    log.warn("failed version compatibility check", { ...fields, error });
+    warnOnce(log, "failed version compatibility check", { ...fields, error });
     return INCOMPATIBLE_VERSION;
   }
   const clusterId = header("x-etcd-cluster-id") ?? "";
   if (clusterId === hexId(local.clusterId)) return null;
   log.warn("request cluster ID mismatch", { ...fields, "remote-peer-cluster-id": clusterId });
   return CLUSTER_ID_MISMATCH;
+}
+
+const loggedWarnings = new WeakMap<Logger, Set<string>>();
+
+/** Logs repetitions at the debug level, because incompatible peers redial ten times a second. */
+export function warnOnce(log: Logger, message: string, fields: Fields): void {
+  const logged = loggedWarnings.get(log) ?? new Set();
+  if (logged.has(message)) log.debug(message, fields);
+  else log.warn(message, fields);
+  loggedWarnings.set(log, logged.add(message));
 }
 
 function versionError(

@@ -24,6 +24,7 @@ import {
   hexId,
   INCOMPATIBLE_VERSION,
   supportsStreams,
+  warnOnce,
 } from "./compatibility.ts";
 import { dial, peerAddress } from "./dial.ts";
 import { networkErrorText } from "./network-error.ts";
@@ -283,10 +284,14 @@ class Attempt {
   #onMismatch(head: ErrorResponse, text: string, ids: Record<string, string>): void {
     const { log, local } = this.#deps.context;
     if (text === INCOMPATIBLE_VERSION) {
-      log.warn("request sent was ignored by remote peer due to server version incompatibility", {
-        ...ids,
-        error: text,
-      });
+      warnOnce(
+        log,
+        "request sent was ignored by remote peer due to server version incompatibility",
+        {
+          ...ids,
+          error: text,
+        },
+      );
       this.#fail(text);
     } else if (text === CLUSTER_ID_MISMATCH) {
       log.warn("request sent was ignored by remote peer due to cluster ID mismatch", {

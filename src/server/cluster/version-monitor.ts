@@ -116,7 +116,7 @@ export class VersionMonitor {
       log.warn("not joining the cluster until all members run Quorate", {
         "local-member-id": idText(memberId),
         members,
-        advice: `${FULL_STOP_ADVICE}, or reinstall etcd on this member`,
+        advice: "start Quorate on them, or reinstall etcd here (docs/guides/migration.md)",
       });
     }
   }

@@ -50,7 +50,7 @@ import {
   type PeerStatus,
   STATUS_TIMEOUT_MS,
 } from "../cluster/peer-status.ts";
-import { fetchVersions } from "../cluster/version-monitor.ts";
+import { fetchVersions, needsFullStop } from "../cluster/version-monitor.ts";
 import type { MemberCore } from "../core.ts";
 import type { DiskHealthSubsystem } from "../disk/subsystem.ts";
 import type { ComparisonResult } from "../integrity/consistency-check.ts";
@@ -436,6 +436,7 @@ export class Health {
       unixMs,
       uptimeMs: usage.uptimeMs,
       members: this.#members(probes).map((member) => redact(member, audience)),
+      needsAllMembers: needsFullStop(state.members.clusterVersion),
       isDivergenceDecided: probes.comparison.isDecided,
       prefixQuotas,
       alarms: state.alarms.list(AlarmType.NONE), // NONE selects all types.

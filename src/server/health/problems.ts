@@ -209,6 +209,14 @@ function quorumProblems(cluster: Cluster): KnownProblem[] {
   const connected = voters.length - missing.length;
   const observed = `${reporter} can reach ${connected} of ${voters.length} voting members, including itself. Quorum is ${quorum}.`;
   const checks = ["etcdctl status --cluster"];
+  const absent = cluster.members.filter((member) => !isConnected(member));
+  if (cluster.needsAllMembers && absent.length > 0) {
+    const summary = `${reporter} is waiting for Quorate to start on ${namesOf(absent)}`;
+    const details = [
+      "A migration from etcd 3.4 needs every member, not only a quorum. If one is lost, reinstall etcd on the others and remove it first.",
+    ];
+    return [newProblem("no-leader", { memberId, summary, details, checks })];
+  }
   if (connected >= quorum) {
     const canElect = voters.some((voter) => isConnected(voter) && !voter.report?.quarantined);
     return [

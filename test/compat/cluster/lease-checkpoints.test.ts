@@ -18,10 +18,10 @@ import { ETCD_35 } from "./mixed-cluster.ts";
 
 const HEALTHY_WITHIN_MS = 60_000;
 
-for (const version of variants(["3.6", ...ETCD_35] as const, 1)) {
-  test(`etcd 3.7 and ${version} apply our leader's lease checkpoints as no-ops`, async () => {
+for (const version of variants(["3.7", "3.6", ...ETCD_35] as const, 1)) {
+  test(`etcd ${version} applies our leader's lease checkpoints as no-ops`, async () => {
     const root = mkdtempSync(join(tmpdir(), "quorate-checkpoints-"));
-    const programs = [OUR_ETCD, etcdBinary("3.7"), etcdBinary(version)];
+    const programs = [OUR_ETCD, etcdBinary(version), etcdBinary(version)];
     const cluster = await ProcessCluster.create(root, programs, { peerLinks: "direct" });
     const clients = cluster.endpoints.map((endpoint) => new Client({ endpoints: [endpoint] }));
     let inProcess: InProcessMember | undefined;

@@ -70,6 +70,7 @@ test("etcd 3.4 survives a partial migration, migrates with a full stop, and goes
     await third.stop();
     await restartAs(second, OUR_ETCD);
     await untilLogged(second, /"m3 is unreachable"/);
+    assert.match(await ctl("status"), /^2 CRITICAL: m2 is waiting for Quorate to start on m3/);
     assert.match(await ctl("put a 2"), /^[1-9]/);
     for (const member of cluster.members) await restartAs(member, etcdBinary("3.4"));
     await cluster.untilHealthy();
