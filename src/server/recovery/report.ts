@@ -136,7 +136,7 @@ export function reportText(report: RecoveryReport, next: string, maxLines: numbe
     none:
       verdict === "exact"
         ? `They have every write up to revision ${revision}, where the files end.`
-        : "No loss of keys was found, but nothing proves that they are all correct.",
+        : "They could not be verified, so keys may be missing or outdated without any sign of it.",
     last: `The last moments before the failure may be lost (after revision ${revision}).`,
     later: `The older data was found, but an unknown part of the writes after revision ${revision} may be lost.`,
     some: "An unknown part of the data, of any age, may be missing or outdated.",
