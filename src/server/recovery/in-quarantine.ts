@@ -151,8 +151,8 @@ export class Repair {
     let error = this.#fetchError;
     if (this.#rebuildError !== "") {
       error +=
-        `, and the database cannot be rebuilt automatically (${this.#rebuildError}). If that cannot be ` +
-        `fixed, stop this member; ${nextStep(lastResort(facts), facts)}`;
+        `, and the database cannot be rebuilt (${this.#rebuildError}). If that cannot be ` +
+        `fixed, stop this member and ${nextStep(lastResort(facts), facts)}`;
     }
     if (error !== this.lastError) log.warn("failed to repair this member", { error });
     this.lastError = error;

@@ -64,5 +64,5 @@ test("the backups in a directory are used without a flag", async () => {
   await until(() => existsSync(`${dataDir}/member/${Records.lastBackup.fileName}`));
   await member.stop();
   const output = await recoverWithout(2, readImage(disk, dataDir));
-  assert.match(output, /the backup in .*Result: EXACT. It has every write up to revision 31 /s);
+  assert.match(output, /Result: EXACT.*every write up to revision 31,.*a backup, as of/s);
 });

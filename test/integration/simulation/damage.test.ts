@@ -596,7 +596,7 @@ test("with --auto-repair=false, a member starts without a .snap file, and leaves
 test("doctor gives the same next step as the log if all members are quarantined", async () => {
   const outage = new Outage({ size: 3, options: PURGED });
   for (const at of [1, 2, 3]) outage.damage("db-bit", 5, at);
-  const [step] = /if the other members.*etcdutl recover.*/.exec(await outage.start())!;
+  const [step] = /run "etcdctl member replace.*etcdutl recover.*/.exec(await outage.start())!;
   outage.cluster.stop(1);
   assert.ok((await outage.doctor()).includes(step));
 });

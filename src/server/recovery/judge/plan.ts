@@ -208,7 +208,7 @@ export function nextStep(
     rebuild: `${start} rebuilds the database from the WAL`,
     mount: `mount the volumes that hold ${options.dataDir} and ${options.walDir}; ${RUNBOOK}`,
     restore: `move both away and repeat the restore${walFlag && ` with${walFlag}`}; see "etcdctl runbook restore"`,
-    replace: `if the other members have a leader, run "etcdctl member replace ${ids ? idText(ids.memberId) : "NAME"}" against them; otherwise ${recoverBest}`,
+    replace: `run "etcdctl member replace ${ids ? idText(ids.memberId) : "NAME"}" against the other members; if they have no leader, ${recoverBest}`,
     recover:
       members.length > 1
         ? recoverBest

@@ -17,6 +17,7 @@ import {
   hasAuthBuckets,
   isAuthEnabledIn,
   type Root,
+  readBucket,
   verifiedRecordsChecksum,
 } from "../inspect/roots.ts";
 import { contradictedIf, type Fact, unknownIf, weakest } from "../judge/verdict.ts";
@@ -27,8 +28,8 @@ import type { LogEvidence } from "./log-evidence.ts";
 export interface KnownAccess {
   readonly from: number;
   readonly to: number;
-  /** True if they may be what has failed a checksum. */
-  readonly isGarbled: boolean;
+  /** etcd writes no checksum. A failure may also be due to another bucket. */
+  readonly checksum: "valid" | "absent" | "failed";
 }
 
 const proposal = new Proposal();
@@ -52,21 +53,28 @@ export function copyAccess(
   baseIndex: number,
   wal: WalScan,
 ): KnownAccess {
-  const span = (from: number) => ({ from, to: from && reachFrom(wal, from) });
-  const candidates = roots
-    .filter(
-      (root) => root.index > baseIndex && root.index <= roots[0]!.index && hasAuthBuckets(root),
-    )
-    .map((root) => ({
-      ...span(root.index),
-      root,
-      isGarbled: root.hasChecksums && verifiedRecordsChecksum(root) === undefined,
-    }));
-  const [best] = [...candidates, { ...span(baseIndex), root: undefined, isGarbled: false }].sort(
-    (a, b) => b.to - a.to || Number(a.isGarbled) - Number(b.isGarbled),
-  );
-  for (const name of AUTH_BUCKETS) if (best!.root) copyBucket(backend, best!.root, name);
-  return best!;
+  let best: KnownAccess = {
+    from: baseIndex,
+    to: baseIndex && reachFrom(wal, baseIndex),
+    checksum: "valid",
+  };
+  let source: Root | undefined;
+  for (const root of roots.toReversed()) {
+    if (root.index <= baseIndex || root.index > roots[0]!.index || !hasAuthBuckets(root)) continue;
+    const isValid = verifiedRecordsChecksum(root) !== undefined;
+    const checksum = isValid ? "valid" : root.hasChecksums ? "failed" : "absent";
+    const to = reachFrom(wal, root.index);
+    if (to < best.to || (to === best.to && checksum === "failed" && best.checksum === "valid"))
+      continue;
+    [best, source] = [{ from: root.index, to, checksum }, root];
+  }
+  for (const name of AUTH_BUCKETS) {
+    // Some of the users are better than none, which would leave only --disable-auth.
+    const root =
+      best.to > 0 ? source : roots.find((one) => readBucket(one, name).entries.length > 0);
+    if (root !== undefined) copyBucket(backend, root, name);
+  }
+  return best;
 }
 
 /** Returns whether the users are current, and whether the files show authentication in use. */
@@ -83,7 +91,7 @@ export function settleAccess(
   const isBehind = evidence.authRevision > authStore.revision;
   const needsAuth =
     isBehind ||
-    evidence.lastAuthIndex > (known.isGarbled ? 0 : known.to) ||
+    evidence.lastAuthIndex > (known.checksum === "failed" ? 0 : known.to) ||
     later.map(isAuthEnabledIn).find((one) => one !== undefined) === true;
   const names = [...evidence.authChanges].flatMap(([name, index]) =>
     index > known.to ? name : [],
@@ -91,12 +99,12 @@ export function settleAccess(
   const skipped = names.length > 0 ? `; requests to change ${listOf(names)} were not replayed` : "";
   const isInUse = needsAuth || authStore.revision > 1;
   const access = weakest(
-    contradictedIf(known.to === 0, "all users and roles are lost, if there were any"),
+    contradictedIf(known.to === 0, `they are lost or outdated, if there were any${skipped}`),
     contradictedIf(
       isBehind || (isInUse && (known.to < lastIndex || later.length > 0)),
       `they are as of entry ${known.to}, so deleted users and old passwords may be back${skipped}`,
     ),
-    unknownIf(isInUse && known.isGarbled, "their checksum could not be verified"),
+    unknownIf(isInUse && known.checksum !== "valid", "no checksum confirms that they are current"),
   );
   return { access, needsAuth };
 }

@@ -87,7 +87,8 @@ export class LenientReplay {
       if (entry.index > index) this.hasGuessedAtEnd = true;
       const { authRevision = 0, username = "" } = request.header ?? {};
       const { isEnabled, revision } = state.authStore;
-      const isDecidable = isAccessKnown || (isEnabled && authRevision === revision);
+      const isDecidable =
+        isAccessKnown || (isEnabled && access.to > 0 && authRevision === revision);
       // Otherwise, skip only an anonymous request amid authenticated ones.
       if (
         isDecidable
