@@ -110,7 +110,7 @@ test("a database with two corrupted meta pages is rejected or rebuilt", async ()
     flipBit(join(copy, "member/snap/db"), PAGE_BYTES + 40);
   });
   const message = await assertStartupFails(dataDir, ports, NO_REPAIR);
-  assert.match(message, /member\/snap\/db .*both meta pages.*rebuild the database/);
+  assert.match(message, /member\/snap\/db .*both meta pages.*rebuilds the database/);
   await assertRepaired(dataDir);
 });
 

@@ -32,6 +32,7 @@ export interface RecoveryReport
   readonly loss: "none" | "last" | "later" | "some" | "most";
   readonly access: Fact;
   readonly isAuthEnabled: boolean;
+  readonly hasHadUsers: boolean;
   /** Keys and prefixes are latin1 strings. The empty prefix counts the remaining keys. */
   readonly keyCounts: ReadonlyMap<string, number>;
   /** A key may be wrong if it is listed here, or was changed in one of the `gaps`. */
@@ -110,6 +111,7 @@ function describe(rebuilt: Rebuilt, { mvcc, authStore }: State): RecoveryReport 
       unknownIf(mayLackChanges, "the last changes to them may be lost"),
     ),
     isAuthEnabled: authStore.isEnabled,
+    hasHadUsers: authStore.revision > 1,
     keyCounts,
     keys: doubts.keys,
     gaps: doubts.gaps.ranges,
@@ -144,11 +146,14 @@ export function reportText(report: RecoveryReport, next: string, maxLines: numbe
   }[loss];
   const check = verdict === "exact" ? "" : ", then check the data that matters most";
   const accessReason = access.status === "confirmed" ? undefined : access.reason;
+  const auth = report.isAuthEnabled
+    ? "stays enabled"
+    : "will be disabled, so clients need no password";
   const lines = [
     ...(accessReason ? [`CHECK THE USERS AND ROLES before clients connect: ${accessReason}.`] : []),
     `Result: ${verdict.toUpperCase()}. ${countOf(total, "key")} can be recovered.`,
     extent,
-    `${loss === "none" || loss === "last" ? "Next," : 'Prefer a recent backup if you have one ("etcdctl runbook restore"). Otherwise,'} ${next}${check}.`,
+    `${loss !== "some" && loss !== "most" ? "Next," : 'Prefer a recent backup if you have one ("etcdctl runbook restore"). Otherwise,'} ${next}${check}.`,
     "",
     ...list(
       "Keys by prefix:",
@@ -157,9 +162,7 @@ export function reportText(report: RecoveryReport, next: string, maxLines: numbe
           `${numberText(count).padStart(9)}  ${prefix ? quote(latin1Bytes(prefix)) : "(other)"}`,
       ),
     ),
-    report.isAuthEnabled
-      ? "Authentication stays enabled."
-      : "Authentication will be disabled, so clients need no password.",
+    ...(report.hasHadUsers || accessReason ? [`Authentication ${auth}.`] : []),
     ...list(
       "Why the result is not exact:",
       report.reasons.filter((reason) => reason !== accessReason),

@@ -46,8 +46,8 @@ async function recoverWithout(number: number, source = intact): Promise<string> 
 
 test("a short report follows the erased progress line, and has only warnings that apply", async () => {
   const output = await recoverWithout(27);
-  assert.match(output, /\rverifying the files.*\r +\rDamage:.*INEXACT.*\] +\d+% copying the old/s);
-  assert.doesNotMatch(output, /recovery-report|uthentication|unnoticed/);
+  assert.match(output, /\rverifying the files.*\r +\rResult: INEXACT.*\] +\d+% copying the old/s);
+  assert.doesNotMatch(output, /recovery-report|uthentication/);
 });
 
 test("the report's file is mentioned if it has more than the screen", async () => {

@@ -207,7 +207,9 @@ export function isHalfRestored(
   if (!hasKeys || appliedIndex > memberCount) return false;
   const { wal } = memberPaths({ ...options, walDir: undefined });
   const hasOtherLog = resolve(options.walDir ?? wal) !== resolve(wal) && hasWal(disk, wal);
-  return snapshot.term !== 1 || (hasOtherLog && lastIndex > snapshot.index);
+  if (snapshot.term === 1) return hasOtherLog && lastIndex > snapshot.index;
+  // A recovery that has lost the index starts just as low.
+  return snapshot.index === 0 || snapshot.index !== appliedIndex;
 }
 
 function* readPageEvidence({ disk, database, wal }: Sources): Steps<PageEvidence> {

@@ -212,7 +212,9 @@ function* fill(
   const first = Math.max((replayed ? index : start.index) + 1, wal.runs[0]?.firstIndex ?? Infinity);
   const isTied =
     index === start.index ||
-    (isAligned ? tie === "agrees" && !database.isOutdated : evidence.lastAnchorIndex > 0) ||
+    (isAligned
+      ? tie === "agrees" && !(isWellFormed && database.isOutdated)
+      : evidence.lastAnchorIndex > 0) ||
     (tie === "unknown" && !wal.mayBeRestored);
   return {
     index: Math.max(index, lastIndex),
