@@ -30,7 +30,7 @@ for (const [name, program] of [
     const run = async (...args: string[]): Promise<string> => {
       const words = [`--endpoints=${member.endpoint}`, "--command-timeout=60s", "history", ...args];
       const { stdout, stderr } = await promisify(execFile)(programPath("etcdctl"), words);
-      assert.equal(stderr, "");
+      assert.match(stderr, name === "etcd" ? /^(.* reads its whole database .*\n)?$/ : /^$/);
       return stdout;
     };
     const summary = async (...args: string[]): Promise<string> => {

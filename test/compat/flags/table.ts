@@ -127,7 +127,7 @@ export const FLAG_CASES: readonly FlagCase[] = [
   flagWith("tls-min-version", "TLS1.3", "TLS1.0"),
   flagWith("trusted-ca-file", "<DIR>/x"),
   flagWith("unsafe-no-fsync", "true", NOT_A_BOOLEAN),
-  flagWith("v2-deprecation", "write-only", "not-yet"),
+  flagWith("v2-deprecation", "write-only", "never"),
   flagWith("wal-dir", "<DIR>/wal"),
   flagWith("warning-apply-duration", "1s", NOT_A_DURATION),
   flagWith("warning-unary-request-duration", "1s", NOT_A_DURATION),

@@ -20,6 +20,7 @@ import { loadMvccFromFile } from "../../../../state/mvcc/content-summary.ts";
 import type { Mvcc } from "../../../../state/mvcc/mvcc.ts";
 import { openDatabase } from "../../../../storage/backup/backup.ts";
 import { checkDiskSpace, WAL_RESERVE_BYTES } from "../../../../storage/disk-space.ts";
+import { decodeKeyValue } from "../../../../wire/generated/messages/kv.ts";
 import {
   type ChangesRequest,
   type ChangesResponse,
@@ -98,6 +99,19 @@ export class EtcdSnapshot {
     const response = Job.runSync(encodeUsage(source, latin1(prefix), depth, scan));
     if (response instanceof RpcError) throw response;
     return decodeUsageResponse(response);
+  }
+
+  /** Returns ascending revisions. Unlike `changes`, it includes the compaction revision itself. */
+  deletionsOf(key: Uint8Array): { revisions: number[]; compactRevision: number } {
+    const compactRevision = Math.max(0, this.#mvcc.compactRevision);
+    const revisions: number[] = [];
+    this.#mvcc.records.scanRecords(compactRevision, 0, (main, _, isTombstone, ...record) => {
+      if (isTombstone && Buffer.compare(decodeKeyValue(...record).key, key) === 0) {
+        revisions.push(main);
+      }
+      return true;
+    });
+    return { revisions, compactRevision };
   }
 
   /** @throws RpcError if the revision is not in the snapshot */

@@ -170,13 +170,8 @@ function deletionReplay(
 
 async function snapshotReplay(session: CtlSession, key: Uint8Array): Promise<Replay> {
   const snapshot = await (await import("./etcd-snapshot.ts")).EtcdSnapshot.download(session);
-  const list = (revision: number) => snapshot.changes({ key, revision, deletesOnly: true });
-  const pages = [list(/* revision */ 0)];
-  while (pages.at(-1)!.more) pages.push(list(pages.at(-1)!.changes.at(-1)!.revision - 1));
-  const deletions = pages
-    .flatMap(({ changes }) => changes.map(({ revision }) => ({ key: latin1(key), revision })))
-    .reverse();
-  const { compactRevision } = pages[0]!;
+  const { revisions, compactRevision } = snapshot.deletionsOf(key);
+  const deletions = revisions.map((revision) => ({ key: latin1(key), revision }));
   return async function* (startRevision) {
     yield startRevision < compactRevision
       ? { compactRevision, deletions: [] }
