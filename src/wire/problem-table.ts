@@ -40,7 +40,7 @@ export type ProblemCode =
   | ("backup-failed" | "continuous-backup-failing" | "backup-lost" | "retention-cut-short")
   | ("config-drift" | "peer-port-admits-clients" | "client-locked-out" | "throttle-active")
   | ("split-brain" | "duplicate-member" | "stale-member" | "member-partitioned" | "peer-link")
-  | ("different-clusters" | `endpoint-${"connection" | "tls" | "auth"}`)
+  | ("different-clusters" | `endpoint-${"connection" | "tls" | "auth" | "unsupported"}`)
   | ("incompatible-versions" | "not-checked");
 
 interface ProblemType {
@@ -187,6 +187,8 @@ export const PROBLEMS: Readonly<Record<ProblemCode, ProblemType>> = {
   "endpoint-tls": risk(["NOTICE", "WARNING", "UNKNOWN"], "certificates"),
   /** An endpoint rejects etcdctl's credentials. */
   "endpoint-auth": risk(["UNKNOWN"], ""),
+  /** An endpoint does not show the cluster's health, for example because it is an etcd learner. */
+  "endpoint-unsupported": risk(["UNKNOWN"], ""),
   /** Only some members of an etcd 3.4 cluster were replaced with Quorate. */
   "incompatible-versions": cause(["CRITICAL"], "member-down"),
   /** Some members run etcd, which reports less about itself. */

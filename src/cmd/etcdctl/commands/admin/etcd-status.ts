@@ -105,9 +105,9 @@ export function addEtcdReports(
     const view = views.find((item) => item.report.header?.clusterId === report?.header?.clusterId);
     return report && view ? { endpoint, report: fillIn(report, view.report) } : result;
   });
-  if (views.length > 0 || others.some(({ report }) => report)) return [...completed, ...views];
-  const failure = { kind: "connection", message: "it responds, but too few voters do" } as const;
-  return [...etcd.map(({ endpoint }) => ({ endpoint, failure })), ...others];
+  const failure = { kind: "unsupported", message: "etcd reports too little" } as const;
+  const viewless = etcd.filter(({ endpoint }) => !views.some((view) => view.endpoint === endpoint));
+  return [...completed, ...views, ...viewless.map(({ endpoint }) => ({ endpoint, failure }))];
 }
 
 function reportOf(

@@ -23,7 +23,7 @@ import { hasCode, newProblem, type Severity } from "../../../../wire/problem-tab
 import type { FailureExplanation } from "./status-tls.ts";
 
 export type EndpointFailure =
-  | { readonly kind: "connection" | "auth"; readonly message: string }
+  | { readonly kind: "connection" | "auth" | "unsupported"; readonly message: string }
   | ({ readonly kind: "tls"; readonly message: string } & FailureExplanation);
 
 export type EndpointResult =
@@ -438,8 +438,8 @@ function unexplainedFailures(
   const isRedacted = report.members.every(({ peerUrls }) => peerUrls.length === 0);
   const hasUnreachable = report.members.some(({ reachable }) => !reachable);
   return failed.filter(({ endpoint, failure }) => {
-    // A TLS failure is always unexplained. The report already explains "auth" (the member is a
-    // learner, which cannot authenticate clients).
+    // A TLS failure is always unexplained. The report already explains "unsupported" (the member
+    // runs etcd) and "auth" (the member is a learner, which cannot authenticate clients).
     if (failure.kind !== "connection") return failure.kind === "tls";
     if (isRedacted) return !hasUnreachable;
     const member = memberAt(report, endpoint);
@@ -453,7 +453,7 @@ function unexplainedFailures(
 /** Returns one problem per distinct cause, the most specific first. */
 function endpointProblems(failed: readonly FailedEndpoint[], severity: Severity): Problem[] {
   const problems = new Map<string, Problem>();
-  const order = ["tls", "auth", "connection"];
+  const order = ["tls", "auth", "unsupported", "connection"];
   const sorted = failed.toSorted(
     (a, b) => order.indexOf(a.failure.kind) - order.indexOf(b.failure.kind),
   );
@@ -490,6 +490,11 @@ function explain(failure: EndpointFailure): FailureExplanation {
       return {
         summary: "authentication failed",
         advice: "The server is running. Check --user, or the common name in --cert.",
+      };
+    case "unsupported":
+      return {
+        summary: "the server responds, but does not show the cluster's health",
+        advice: "Pass the client URLs of all voting members in --endpoints.",
       };
     case "connection":
       return {

@@ -63,7 +63,7 @@ test("a wrong password or a server that is not etcd is UNKNOWN, not an outage", 
   }
   const { code, out } = await run(["status"], failing(Code.Unimplemented));
   assert.equal(code, UNKNOWN);
-  assert.match(out, /^UNKNOWN: this client cannot reach any endpoint\./);
+  assert.match(out, /^UNKNOWN: the server responds, but/);
 });
 
 test("status does not wait for a login that hangs", async () => {

@@ -85,6 +85,7 @@ async function classify(
 ): Promise<EndpointFailure> {
   const code = codeOf(error);
   const message = code === Code.DeadlineExceeded ? "timed out" : failureText(error);
+  if (code === Code.Unimplemented) return { kind: "unsupported", message };
   if (AUTH_CODES.includes(code)) return { kind: "auth", message };
   // These errors occur after the TCP connection is established, so TLS may be the cause.
   if (error instanceof ConnectionError && /tls: |server preface|handshake/.test(message)) {
