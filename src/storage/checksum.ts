@@ -92,7 +92,7 @@ function crcOf(bytes: Uint8Array, start: number, end: number, seed: number): num
 }
 
 /** Computes the `metadata` sum by reading every bucket except `key`. @throws CorruptionError */
-export function metadataChecksum(view: View): number {
+function metadataChecksum(view: View): number {
   const sums = { records: 0, metadata: 0 };
   const memory = new ReusedMemory();
   for (const name of view.bucketNames()) {

@@ -216,12 +216,15 @@ async function predictRepair(
   inspection: Inspection,
   action: "rebuild" | "quarantine",
 ): Promise<string> {
-  const { options, database } = inspection;
+  const { options, database, records } = inspection;
   const [start, giveUp] = [
     nextStep(action, inspection),
     nextStep(lastResort(inspection), inspection),
   ];
-  if (database.exists && fileSizeBytes(deps.disk, database.path) > MAX_TRIAL_BYTES)
+  // Only a backup can be larger than the WAL if the database's size is lost.
+  const { pageCount = records.lastBackup ? Infinity : 0, pageSize = 1 } =
+    database.commits[0]?.meta ?? {};
+  if (pageCount * pageSize > MAX_TRIAL_BYTES)
     return `${start}. If its log says that this has failed: ${giveUp}`;
   const disk = new MemoryDisk();
   disk.overlay(inspection.disk, options.dataDir);

@@ -13,7 +13,7 @@ import { readEntries } from "../../storage/wal/scan.ts";
 import { NO_CONF_STATE } from "../backup/replayer.ts";
 import { type MemberOptions, minLeaseTtlSeconds } from "../options.ts";
 import type { Inspection } from "./inspect/inspection.ts";
-import { isIntactMisfit } from "./judge/plan.ts";
+import { mayBeOperatorsFile } from "./judge/plan.ts";
 import { judge } from "./judge/verdict.ts";
 import { type Rebuilt, rebuild } from "./rebuild/rebuild.ts";
 import type { RebuildDeps } from "./rebuild/scratch.ts";
@@ -42,9 +42,9 @@ export function* rebuildExactly(
   inspection: Inspection,
   lastIndex: number = inspection.settledIndex,
 ): Task<Rebuilt> {
-  if (isIntactMisfit(inspection)) {
+  if (mayBeOperatorsFile(inspection)) {
     throw new Error(
-      'it is intact, so an operator may have put it there; to return to a backup, see "etcdctl runbook restore"',
+      'an operator may have put it there; to return to a backup, see "etcdctl runbook restore"',
     );
   }
   const { length } = recentRebuilds(deps, inspection);
@@ -92,8 +92,11 @@ export function* rebuildInPlace(
     loggedAtMs = clock.monotonicMs();
     log.info("rebuilding the database", { step, done, total });
   };
+  // Without its record, a continuous backup cannot be identified, so it counts as unchecked.
+  const timeline = inspection.records.timeline ?? (options.backup?.isContinuous ? "" : undefined);
+  const facts = { ...inspection, records: { ...inspection.records, timeline } };
   try {
-    const rebuilt = yield* rebuildExactly({ ...deps, settings, onProgress }, inspection, lastIndex);
+    const rebuilt = yield* rebuildExactly({ ...deps, settings, onProgress }, facts, lastIndex);
     dataDir.records.write(Records.rebuilds, [
       ...recentRebuilds(deps, inspection),
       Math.round(clock.wallMs()),

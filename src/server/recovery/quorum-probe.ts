@@ -83,7 +83,7 @@ export function findObstacle(
 ): string | undefined {
   if (isNeedless)
     return "this member is the only voter and is intact, so it needs no recovery; start it again";
-  const canVote = !["replace", "recover", "mount"].includes(diagnosis.action);
+  const canVote = !["replace", "recover", "mount", "rebuild"].includes(diagnosis.action);
   const remedy = canVote ? "start this member again" : 'use "etcdctl member replace"';
   if (probed.some(({ state }) => state === "quorum")) {
     return `the cluster has a working quorum; ${remedy}, or fence the others first`;

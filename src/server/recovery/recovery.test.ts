@@ -84,6 +84,19 @@ test("a continuous backup that cannot be read does not count as agreeing", async
   assert.equal((await runRecover(cluster, 1)).report.verdict, "unverified");
 });
 
+test("a continuous backup whose local records are lost does not count as agreeing", async () => {
+  const cluster = TestCluster.started({ size: 1, archive: true, options: SMALL });
+  cluster.archive.awaitArchived();
+  cluster.stop(1);
+  for (const path of [
+    DATABASE,
+    "/data/member/quorate-timeline",
+    "/data/member/quorate-last-backup",
+  ])
+    cluster.diskOf(1).remove(path);
+  assert.match(await startupError(cluster), /backup could not be checked/);
+});
+
 test("the loss of a restored database is reported as total, and the revision still rises", async () => {
   const cluster = new TestCluster({ size: 1, options: SMALL });
   restoreMember(cluster.world, cluster.node(1).machine, backupOf(20), cluster.optionsOf(1), {

@@ -11,7 +11,7 @@ import type { Logger } from "../../../src/base/log.ts";
 import { UnusableDataError } from "../../../src/base/unusable-data-error.ts";
 import type { Member } from "../../../src/server/member/member.ts";
 import { inspect } from "../../../src/server/recovery/inspect/inspection.ts";
-import { isIntactMisfit } from "../../../src/server/recovery/judge/plan.ts";
+import { mayBeOperatorsFile } from "../../../src/server/recovery/judge/plan.ts";
 import { readAppliedIndex } from "../../../src/storage/store.ts";
 import { NO_SNAPSHOT, newestSnapshotsSteps, readLog } from "../../../src/storage/wal/read-log.ts";
 import { encodeLeaseRevokeRequest } from "../../../src/wire/generated/messages/rpc-lease.ts";
@@ -253,7 +253,7 @@ export class DamageSimulation {
     const mayLookPlaced =
       names.includes("db-old") ||
       (names.includes("db-lost-flushes") &&
-        isIntactMisfit(Job.runSync(inspect(disk, this.#cluster.optionsOf(at)))));
+        mayBeOperatorsFile(Job.runSync(inspect(disk, this.#cluster.optionsOf(at)))));
     return isWalIntact && !mayLookPlaced && !before.isTorn && isComplete(disk);
   }
 
