@@ -149,7 +149,8 @@ async function startUp(
   }
   assert.ok(booted instanceof UnusableDataError, booted);
   const result = await toPromise(attempt(repairAtStartup(deps, booted)));
-  if (!(result instanceof Error)) return "repaired";
+  // After dropping a part of the WAL, the member starts on its database as usual.
+  if (!(result instanceof Error)) return result?.includes("rebuilt") ? "repaired" : "started";
   assert.ok(result instanceof UnusableDataError, result);
   return result.remedy!;
 }
@@ -193,9 +194,8 @@ async function trial(past: Past, random: SimRandom, trace: string[]): Promise<st
       fault === "half of a restore" ? past.firstOwn > 0 : /copied|^page/.test(fault);
     assert.ok(isUndetectable, "startup has noticed nothing");
   } else if (startup === "repaired") {
-    if (!hasHole) assert.doesNotMatch(fault, /copied|restore/, "an operator's file was replaced");
-    if (!/copied|restore/.test(fault))
-      assert.deepEqual(read(disk).state, truth.state, "a wrong automatic rebuild");
+    assert.doesNotMatch(fault, /copied|restore/, "an operator's file was replaced");
+    assert.deepEqual(read(disk).state, truth.state, "a wrong automatic rebuild");
   } else assert.ok(console.output.includes(startup), "doctor gives another next step");
 
   disk = newDisk();

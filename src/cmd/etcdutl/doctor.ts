@@ -17,7 +17,6 @@ import { shellWord } from "../../base/printable.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { CommandBody } from "../../cli/command.ts";
 import type { Clock, Disk } from "../../io/io.ts";
-import { fileSizeBytes } from "../../io/io.ts";
 import { MemoryDisk } from "../../io/memory-disk.ts";
 import { NodeRandom, randomHashKey } from "../../io/node-random.ts";
 import { attempt, isProgrammingError, toPromise } from "../../io/task.ts";

@@ -12,7 +12,7 @@ import { runInSlices, type Task } from "../../../io/task.ts";
 import type { Backend } from "../../../storage/backend.ts";
 import { checkDiskSpace } from "../../../storage/disk-space.ts";
 import type { WalEntry } from "../../../storage/wal/record.ts";
-import { reachFrom, readEntries } from "../../../storage/wal/scan.ts";
+import { reachFrom, readEntries, termAt } from "../../../storage/wal/scan.ts";
 import type { Sources } from "../inspect/inspection.ts";
 import type { Leaf, PageScan } from "../inspect/page-scan.ts";
 import { verifiedRecordsChecksum } from "../inspect/roots.ts";
@@ -215,7 +215,8 @@ function* fill(
     (isAligned
       ? tie === "agrees" && !(isWellFormed && database.isOutdated)
       : evidence.lastAnchorIndex > 0) ||
-    (tie === "unknown" && !wal.mayBeRestored);
+    wal.runs.length === 0 ||
+    (tie === "unknown" && !wal.mayBeRestored && root?.term === termAt(wal, index));
   return {
     index: Math.max(index, lastIndex),
     revision: replayed?.revision ?? copied.lastWholeRevision,
