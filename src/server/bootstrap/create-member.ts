@@ -42,6 +42,7 @@ import { MemberStatus } from "../member/status.ts";
 import { GRPC_OVERHEAD_BYTES, type MemberOptions } from "../options.ts";
 import { PauseMeter } from "../pause-meter.ts";
 import { NO_NETWORK } from "../peer-http.ts";
+import { Repair } from "../recovery/in-quarantine.ts";
 import { handleLostEntries } from "../recovery/lost-entries.ts";
 import { Applier, type CachedTime } from "../replication/applier.ts";
 import { Loop } from "../replication/loop.ts";
@@ -175,11 +176,19 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     snapshots: () => snapshots,
     isRepairing,
     restoredChecksum: booted.restoredChecksum,
-    openBackups: deps.openBackups,
+    repairError: () => repair?.lastError ?? "",
     successor: () => placement.immediateSuccessor(),
     stopServices: () => lifecycle.stopServices(),
   });
-  const { quarantine, consistency, repair } = integrity;
+  const { quarantine, consistency, provenance } = integrity;
+  const repair: Repair | undefined = isRepairing
+    ? new Repair({
+        ...core,
+        snapshots: () => snapshots.log,
+        provenance,
+        openBackups: deps.openBackups,
+      })
+    : undefined;
   const status = new MemberStatus({ ...core, quarantine, diskHealth });
 
   // --- Serving clients

@@ -1,4 +1,4 @@
-// Builds the checks of a member's data, and the quarantine and repair that follow a failed check.
+// Builds the checks of a member's data, and the quarantine that follows a failed check.
 
 import type { Pacer } from "../../io/pacer.ts";
 import type { Task } from "../../io/task.ts";
@@ -6,8 +6,6 @@ import type { KeyValueHash } from "../../state/mvcc/hash.ts";
 import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
 import type { InternalWriter } from "../admission/internal-write.ts";
 import type { MemberCore } from "../core.ts";
-import { Repair } from "../recovery/in-quarantine.ts";
-import type { RebuildDeps } from "../recovery/rebuild/scratch.ts";
 import type { ReplicationSubsystem } from "../replication/subsystem.ts";
 import type { SnapshotSubsystem } from "../snapshots/subsystem.ts";
 import type { ChecksumSample } from "./checksum-history.ts";
@@ -26,8 +24,6 @@ export interface IntegritySubsystem {
   readonly scrubber: Scrubber;
   readonly provenance: Provenance;
   readonly quarantine: Quarantine;
-  /** Undefined unless the member was started in quarantine. */
-  readonly repair: Repair | undefined;
   readonly hashKv: (revision: number) => Task<KeyValueHash>;
   report(): Pick<
     MemberReport,
@@ -39,11 +35,11 @@ interface IntegritySubsystemDeps {
   readonly replication: Pick<ReplicationSubsystem, "readyOrWait">;
   readonly writer: InternalWriter;
   readonly pacer: Pacer;
-  readonly snapshots: () => Pick<SnapshotSubsystem, "log" | "sender">;
+  readonly snapshots: () => Pick<SnapshotSubsystem, "sender">;
   /** True if the member was started on a placeholder database. */
   readonly isRepairing: boolean;
   readonly restoredChecksum: ChecksumSample | undefined;
-  readonly openBackups: RebuildDeps["openBackups"];
+  readonly repairError: () => string;
   readonly successor: () => bigint | undefined;
   readonly stopServices: () => void;
 }
@@ -53,7 +49,7 @@ export function createIntegrity(
   deps: IntegritySubsystemDeps,
 ): IntegritySubsystem {
   const { options, random, dataDir, raft } = core;
-  const { snapshots, isRepairing, successor, stopServices, openBackups } = deps;
+  const { snapshots, isRepairing, successor, stopServices } = deps;
   const quarantine = new Quarantine({
     ...core,
     tickMs: options.tickMs,
@@ -86,20 +82,16 @@ export function createIntegrity(
     random: random.fork("scrubber"),
     intervalMs: options.scrubIntervalMs,
   });
-  const repair = isRepairing
-    ? new Repair({ ...core, snapshots: () => snapshots().log, provenance, openBackups })
-    : undefined;
   return {
     consistency,
     corruption,
     scrubber,
     provenance,
     quarantine,
-    repair,
     hashKv: hashAt,
     report: () => ({
       quarantined: quarantine.phase !== undefined,
-      repairError: repair?.lastError ?? "",
+      repairError: deps.repairError(),
       disputedBy: consistency.disputedBy,
       withheldFrom: consistency.withheldFrom,
       unverifiedCopies: provenance.copies,
