@@ -23,7 +23,6 @@ import {
   type ProbedMember,
   probeMembers,
 } from "../../server/recovery/quorum-probe.ts";
-import { reportText } from "../../server/recovery/report.ts";
 import { COMPRESSED_SUFFIX } from "../../storage/backup/compression.ts";
 import { localRecordsOf, memberPaths } from "../../storage/data-dir.ts";
 import { Records } from "../../storage/local-record-table.ts";
@@ -34,6 +33,7 @@ import { badArguments, Exit, ExitCode } from "../common/exit.ts";
 import { asOwner } from "./as-owner.ts";
 import { decompressIfNeeded } from "./decompress.ts";
 import { RecoveryProgress } from "./recovery-progress.ts";
+import { reportText } from "./recovery-report.ts";
 import type { UtlSession } from "./utl-session.ts";
 
 /** The value that Kubernetes recommends for a restore. It covers 11 days at 1,000 writes/s. */

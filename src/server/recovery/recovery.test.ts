@@ -10,8 +10,8 @@ import { backupOf, restoreMember, runRecover } from "../../../test/simulation/re
 import type { SimFile } from "../../../test/simulation/sim-disk.ts";
 import { TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { InvariantError } from "../../base/assert.ts";
+import { reportText } from "../../cmd/etcdutl/recovery-report.ts";
 import { unlessDamaged } from "./inspect/damaged-reads.ts";
-import { reportText } from "./report.ts";
 
 const SMALL = { snapshotCount: 10, walSegmentBytes: 65_536 };
 const valueFor = (key: string): string => `<${key}>`.padEnd(500, "x");

@@ -336,7 +336,11 @@ export class DamageSimulation {
     for (const other of this.#numbers) cluster.kill(other);
     const plan = await runRecover(cluster, at).catch((error: Error) => error);
     if (plan instanceof Error) {
-      if (!/no data left|pass --name|never caught up/.test(plan.message)) throw plan;
+      // Nothing ties an outdated database to a WAL that no longer reaches back to it.
+      const isUntied =
+        /different histories/.test(plan.message) &&
+        Job.runSync(inspect(cluster.diskOf(at), cluster.optionsOf(at))).database.isOutdated;
+      if (!isUntied && !/no data left|pass --name|never caught up/.test(plan.message)) throw plan;
       this.outcomes.add(`recover refused: ${plan.message}`);
       return;
     }
