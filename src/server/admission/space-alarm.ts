@@ -1,6 +1,6 @@
-// Raises the NOSPACE alarm through Raft, and disarms it when it is no longer needed. It also disarms
-// the alarms of removed members, which would otherwise block all writes forever. etcd does not clear
-// alarms when it applies a removal, so disarming needs a separate log entry.
+// Raises the NOSPACE alarm through Raft, and disarms it when it is no longer needed. It also
+// disarms the alarms of removed members, which would otherwise block all writes forever. etcd does
+// not clear alarms when it applies a removal, so disarming needs a separate log entry.
 
 import type { Logger } from "../../base/log.ts";
 import { PeerError } from "../../io/peer-error.ts";

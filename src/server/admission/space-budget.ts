@@ -12,7 +12,6 @@
 // behind, writes are delayed (write-queue.ts), but never rejected.
 
 import type { Disk } from "../../io/io.ts";
-import type { Raft } from "../../raft/raft.ts";
 import { GUARANTEED_QUOTA_RATIO } from "../../state/accounting/quota.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
@@ -45,13 +44,12 @@ export type Overflow = "none" | "nearly full" | "full";
 interface SpaceBudgetDeps {
   readonly options: Pick<MemberOptions, "autoMaintenance" | "autoCompaction" | "walSegmentBytes">;
   readonly state: Pick<State, "mvcc" | "quota">;
-  readonly raft: Pick<Raft, "isLearner">;
   readonly backend: Backend;
   readonly wal: Pick<Wal, "segments">;
   readonly disk: Pick<Disk, "freeBytes">;
   readonly dataDir: Pick<DataDir, "snapDirectory" | "walDirectory">;
   readonly memory: Pick<MemoryAdmission, "maxHistoryRecords" | "isExhausted">;
-  readonly hasEtcdPeer: () => boolean;
+  readonly anyPeerCountsFile: () => boolean;
 }
 
 export class SpaceBudget {
@@ -68,7 +66,7 @@ export class SpaceBudget {
 
   /** Updates everything that depends on pages or on the disk. It makes two system calls. */
   measure(): void {
-    const { options, state, backend, wal, disk, dataDir, hasEtcdPeer } = this.#deps;
+    const { options, state, backend, wal, disk, dataDir, anyPeerCountsFile } = this.#deps;
     const { historyBytes } = state.mvcc.spaceUsage;
     const { quotaBytes, countsFile } = state.quota;
     const segmentBytes = options.walSegmentBytes ?? SEGMENT_BYTES;
@@ -77,7 +75,7 @@ export class SpaceBudget {
       Math.abs(disk.freeBytes(dataDir.walDirectory) - freeBytes) > segmentBytes;
     const missingSegments = hasSeparateWal ? 0 : PEAK_WAL_SEGMENTS - wal.segments.length;
     const reservedBytes = Math.max(1, missingSegments) * segmentBytes;
-    // History that fills its pages poorly inflates this value, which tightens the budgets as needed.
+    // History that fills its pages poorly inflates this value, which tightens the budgets.
     const otherBytes = backend.sizeInUseBytes + backend.uncommittedBytes - historyBytes;
     const leftBytes = backend.sizeBytes + freeBytes - otherBytes;
     // Discarding less than half a segment would not save a disk that something else is filling.
@@ -86,7 +84,7 @@ export class SpaceBudget {
       (leftBytes - backend.pinnedBytes - reservedBytes) / 4,
     );
 
-    const isFileCounted = countsFile || hasEtcdPeer();
+    const isFileCounted = countsFile || anyPeerCountsFile();
     this.#fileBytes = isFileCounted
       ? this.#withMinimum(GUARANTEED_QUOTA_RATIO * quotaBytes - otherBytes)
       : Number.POSITIVE_INFINITY;
@@ -128,9 +126,7 @@ export class SpaceBudget {
   }
 
   get #quotaBytes(): number {
-    const { state, raft } = this.#deps;
-    // A standby's quota must not cost the voters their history.
-    if (raft.isLearner) return Number.POSITIVE_INFINITY;
+    const { state } = this.#deps;
     return this.#withMinimum(state.quota.quotaBytes - state.mvcc.spaceUsage.liveBytes);
   }
 

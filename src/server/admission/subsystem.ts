@@ -44,7 +44,7 @@ interface AdmissionSubsystemDeps {
   readonly clients: ClientTable;
   readonly watchScheduler: WatchScheduler;
   readonly processMemory: ProcessMemory | undefined;
-  readonly hasEtcdPeer: () => boolean;
+  readonly anyPeerCountsFile: () => boolean;
   readonly compactionDebtBytes: () => number;
 }
 
@@ -60,7 +60,7 @@ export function createAdmission(
   const writer: InternalWriter = { writeInternal: (...write) => chain.writeInternal(...write) };
 
   const memory = new MemoryAdmission({ ...core, memory: deps.processMemory });
-  const budget = new SpaceBudget({ ...core, memory, hasEtcdPeer: deps.hasEtcdPeer });
+  const budget = new SpaceBudget({ ...core, memory, anyPeerCountsFile: deps.anyPeerCountsFile });
   const spaceAlarm = new SpaceAlarm({ ...core, admission: writer, budget });
   const flowControl = new FlowControl({
     ...core,

@@ -228,7 +228,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     clients: usage.clients,
     watchScheduler,
     processMemory: deps.memory,
-    hasEtcdPeer: () => peerStatus.hasEtcdPeer,
+    anyPeerCountsFile: () => peerStatus.anyPeerCountsFile,
     compactionDebtBytes: () => maintenance.compactor.measureDebt(),
   });
   const leases = createLeases(core, { replication, writer, auth });
@@ -261,6 +261,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     replication,
     admission,
     scrubber: integrity.scrubber,
+    diskHang: diskHealth.hang,
     watch,
     events,
     pacer,

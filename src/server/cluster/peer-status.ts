@@ -93,6 +93,14 @@ export class PeerStatus {
     return [...this.#lastContacts.keys()].some((id) => this.runsEtcd(id));
   }
 
+  /** True if some peer is known to compare its quota with the size of its file, as etcd does. */
+  get anyPeerCountsFile(): boolean {
+    return [...this.#lastContacts.values()].some(
+      ({ report }) =>
+        report?.settings.find(({ flag }) => flag === "auto-maintenance")?.value !== "on",
+    );
+  }
+
   /**
    * The highest applied index that a peer has reported recently. Older reports are ignored, because
    * they may describe another history of the cluster, such as the one before a restore.

@@ -67,6 +67,14 @@ test("with an etcd peer, the pages in use stay below the quota", () => {
   assert.deepEqual(cluster.failures, []);
 });
 
+test("history does not fill the file of a peer that has auto-maintenance off", () => {
+  const cluster = start(3);
+  cluster.restart(3, { autoMaintenance: "off" });
+  cluster.world.runFor(20_000);
+  write(cluster, 0.8, 1, 2100);
+  assert.deepEqual(cluster.failures, []);
+});
+
 test("the leader leaves the alarm of a member that counts its file", () => {
   const cluster = start(3);
   cluster.restart(3, { autoMaintenance: "off", quotaBackendBytes: QUOTA_BYTES / 4 });

@@ -21,6 +21,7 @@ import {
   attempt,
   Condition,
   nextIteration,
+  race,
   runJob,
   sleep,
   type Task,
@@ -60,6 +61,8 @@ const LOG_REPEAT_MS = 3600_000;
 const ROUTINE_TIMING = { peerTimeoutMs: 2000, minRetryMs: 30_000, maxRetryMs: 3600_000 };
 /** The same for the rules that writes may be waiting for. */
 const URGENT_TIMING = { peerTimeoutMs: 100, minRetryMs: 200, maxRetryMs: 2000 };
+/** A shrink that had no effect is retried early once the pages in use fall to this fraction. */
+const RESHRINK_RATIO = 0.9;
 
 interface MaintenanceEvent {
   readonly unixMs: number;
@@ -181,7 +184,7 @@ export class AutoMaintenance {
   }
 
   *#enforce(rule: Rule): Task {
-    const { clock } = this.#deps;
+    const { clock, backend } = this.#deps;
     const isUrgent = rule.name === "evict" || rule.name === "disarm";
     const { minRetryMs, maxRetryMs } = isUrgent ? URGENT_TIMING : ROUTINE_TIMING;
     const evaluate = () => this.#evaluate(rule);
@@ -208,7 +211,13 @@ export class AutoMaintenance {
         if (rule.name === "expire" || rule.name === "repack")
           yield* sleep(clock, HISTORY_WINDOW_MS);
       } else {
-        yield* sleep(clock, retryMs);
+        // The backoff does not apply to pages that are freed meanwhile, which the WAL may need.
+        const retryBelowBytes =
+          rule.name === "shrink" ? RESHRINK_RATIO * backend.sizeInUseBytes : 0;
+        yield* race([
+          sleep(clock, retryMs),
+          this.#changed.until(() => backend.sizeInUseBytes < retryBelowBytes),
+        ]);
         if (result !== "skipped") retryMs = Math.min(2 * retryMs, maxRetryMs);
       }
     }

@@ -28,7 +28,7 @@ const EXPIRY_WATERMARK = 0.5;
 const EVICTION_WATERMARK = 0.9;
 /** The fraction of its budget that history takes after an eviction. */
 const EVICTION_TARGET = 0.6;
-/** The file is kept below this fraction of the quota if possible. etcd's usual alerts begin here. */
+/** The file is kept below this fraction of the quota if possible. etcd's alerts begin here. */
 export const FILE_WATERMARK = 0.8;
 /** Work that is not urgent must reclaim this fraction of the budget that it serves. */
 const MIN_GAIN = 0.05;
@@ -52,7 +52,7 @@ export interface PolicyInputs {
   /** See `SpaceBudget.mustShrink`. */
   readonly mustShrink: boolean;
   readonly role: "leader" | "follower" | "leaderless";
-  /** False while a compaction is running, or if the current revision is already compacted. */
+  /** False on a learner, during a compaction, or if the current revision is already compacted. */
   readonly canCompact: boolean;
   /** Reports whether some history is older than this member's clients and retention flags need. */
   readonly hasExpiredHistory: () => boolean;

@@ -28,6 +28,7 @@ interface SchedulerDeps extends MemberCore {
   readonly admission: InternalWriter;
   readonly defragmenter: Pick<Defragmenter, "run" | "fragmentedBytes">;
   readonly eventLog: Pick<EventLog, "record">;
+  readonly diskHang: { readonly isSuspected: boolean };
   readonly budget: SpaceBudget;
   readonly spaceAlarm: SpaceAlarm;
 }
@@ -73,7 +74,8 @@ export class MaintenanceScheduler {
 
   #check(): void {
     const { backend, budget, spaceAlarm, raft } = this.#deps;
-    budget.measure();
+    // Querying a hung file system could block the event loop.
+    if (!this.#deps.diskHang.isSuspected) budget.measure();
     this.#checkAtBytes = backend.writtenBytes + CHECK_INTERVAL_RATIO * budget.tightest.maxBytes;
     if (budget.overflow === "full" && this.auto.mode === "on" && !raft.isLearner)
       spaceAlarm.raise();
@@ -106,8 +108,11 @@ export class MaintenanceScheduler {
       refillBytes: (recentBytes * HISTORY_WINDOW_MS) / WRITE_RATE_WINDOW_MS,
       mustShrink: budget.mustShrink,
       role: raft.isLeader ? "leader" : raft.lead === 0n ? "leaderless" : "follower",
+      // A standby's limits must not cost the voters their history.
       canCompact:
-        state.compaction.current === undefined && mvcc.compactRevision < mvcc.currentRevision,
+        !raft.isLearner &&
+        state.compaction.current === undefined &&
+        mvcc.compactRevision < mvcc.currentRevision,
       hasExpiredHistory: () =>
         Math.min(this.needs.local().revision, this.auto.retainedRevision) >
         Math.max(1, mvcc.compactRevision),

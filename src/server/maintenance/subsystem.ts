@@ -28,6 +28,7 @@ interface MaintenanceSubsystemDeps {
   >;
   readonly scrubber: { pauseDuring(work: Task): Task };
   readonly watch: WatchableStore;
+  readonly diskHang: { readonly isSuspected: boolean };
   readonly events: EventLog;
   readonly pacer: Pacer;
 }
@@ -61,6 +62,7 @@ export function createMaintenance(
     ...core,
     defragmenter,
     watch: deps.watch,
+    diskHang: deps.diskHang,
     admission: chain,
     eventLog: deps.events,
     budget,

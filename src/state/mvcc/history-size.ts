@@ -1,6 +1,6 @@
 // Finds the revision to compact to in order to free a given amount of history. Revisions differ in
-// size by orders of magnitude, so this measures instead of interpolating. The key index has the size
-// of every old record, so no record is read.
+// size by orders of magnitude, so this measures instead of interpolating. The key index has the
+// size of every old record, so no record is read.
 
 import { assert } from "../../base/assert.ts";
 import { STEP_US, type Steps } from "../../base/job.ts";
@@ -24,8 +24,8 @@ export interface HistoryCut {
 }
 
 /**
- * Returns where to cut history to free about `bytes`, or undefined if a snapshot is about to replace
- * the store. Compactions wait for it.
+ * Returns where to cut history to free about `bytes`, or undefined if a snapshot is about to
+ * replace the store. Compactions wait for it.
  */
 export function* findHistoryCut(mvcc: Mvcc, bytes: number): Steps<HistoryCut | undefined> {
   if (mvcc.pins.isDraining) return undefined;

@@ -55,7 +55,7 @@ export interface Relocation {
 }
 
 /**
- * The pages of adjacent leaves that are repacked together. Each group ends with a partly empty page.
+ * The pages of adjacent leaves that are repacked together. The last one stays partly empty.
  * @atLeast 2 A single leaf cannot save a page.
  */
 const MAX_REPACKED_PAGES = 128;

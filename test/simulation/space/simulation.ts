@@ -32,7 +32,7 @@ import { TestCluster } from "../test-cluster.ts";
 import { Ledger } from "./ledger.ts";
 
 const QUOTA_BYTES = 1_000_000;
-/** The WAL, the smallest volume in the guide, and the related limits, at 1/256 of their real size. */
+/** The WAL, the guide's smallest volume and related limits, at 1/256 of their real size. */
 const SEGMENT_BYTES = 250_000;
 const MIN_VOLUME_BYTES = 1e9 / 256;
 const SCALED_LIMITS = {
@@ -87,7 +87,7 @@ export interface SpacePlan {
   readonly overfill: "never" | "stays up" | "stays down" | "returns";
 }
 
-export function drawPlan(seed: number): SpacePlan {
+function drawPlan(seed: number): SpacePlan {
   const random = new SimRandom(seed).fork("plan");
   const sizes = [50, 300, 1000, 1000, 1400, 2100, 2100, 3000, 4200, 4200, 9000, 20_000];
   const disk = random.pick(["ample", "ample", "ample", "ample", "small", "filled"] as const);
@@ -124,7 +124,7 @@ export function simulateSpace(seed: number, plan: SpacePlan = drawPlan(seed)): v
   }
 }
 
-/** The keys that one transaction creates. Rewriting them does not change the amount of live data. */
+/** The keys that one transaction creates. Rewriting them does not change the live size. */
 interface Group {
   readonly prefix: string;
   readonly count: number;
