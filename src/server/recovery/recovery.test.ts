@@ -73,6 +73,44 @@ for (const snapshotCount of [10, 1000]) {
   });
 }
 
+function stoppedWithoutDatabase(prefix: string, snapshotCount: number): TestCluster {
+  const cluster = TestCluster.started({ size: 1, options: { ...SMALL, snapshotCount } });
+  write(cluster, prefix, 180);
+  cluster.stop(1);
+  cluster.diskOf(1).remove(DATABASE);
+  return cluster;
+}
+
+function replaceFile(cluster: TestCluster, path: string, bytes: Uint8Array): void {
+  cluster.diskOf(1).remove(path);
+  const file = cluster.diskOf(1).open(path, { mode: "create" });
+  file.writeBlocking(bytes, 0);
+  file.close();
+}
+
+test("a WAL that has lost its last segment is not taken for complete", async () => {
+  const cluster = stoppedWithoutDatabase("k", 1000);
+  cluster.diskOf(1).remove(segmentsOf(imageOf(cluster.diskOf(1))).at(-1)!);
+  assert.match(await startupError(cluster), /a later one may be missing/);
+});
+
+test("a segment from another cluster with the same IDs is not replayed automatically", async () => {
+  const [cluster, other] = [stoppedWithoutDatabase("a", 50), stoppedWithoutDatabase("b", 50)];
+  const path = segmentsOf(imageOf(other.diskOf(1)))[0]!;
+  replaceFile(cluster, path, readFile(other.diskOf(1), path));
+  assert.match(await startupError(cluster), /do not continue each other/);
+});
+
+test("a restore without --wal-dir is not undone even if its database is destroyed", async () => {
+  const cluster = TestCluster.started({ size: 1, options: { ...SMALL, walDir: "/wal" } });
+  write(cluster, "new", 15);
+  cluster.stop(1);
+  cluster.diskOf(1).remove("/data");
+  restoreMember(cluster.world, cluster.node(1).machine, backupOf(20), cluster.optionsOf(1));
+  replaceFile(cluster, DATABASE, readFile(cluster.diskOf(1), DATABASE).slice(0, 8192));
+  assert.match(await startupError(cluster), /a second WAL/);
+});
+
 test("a continuous backup that cannot be read does not count as agreeing", async () => {
   const cluster = TestCluster.started({ size: 1, archive: true, options: SMALL });
   write(cluster, "k", 3);

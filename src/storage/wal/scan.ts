@@ -68,6 +68,10 @@ export interface WalScan {
   readonly hasStartSegment: boolean;
   /** False if a hole may have held the latest vote or the last entries. */
   readonly isEndIntact: boolean;
+  /** True if the last segment has no preallocated space left, so a successor may be missing. */
+  readonly isLastSegmentFull: boolean;
+  /** The last entry before the newest break in the CRC chain between segments, or -1. */
+  readonly chainBreakIndex: number;
   /** Where the last write begins to be incomplete, if a crash can explain that. */
   readonly tornOffset: number | undefined;
   /** True if the log may have begun with a restored database instead of an empty one. */
@@ -91,6 +95,7 @@ export function* scanWal(
 ): Steps<WalScan> {
   const segments = disk.isDirectory(directory) ? listSegments(disk, directory, suffix) : [];
   const scanner = new Scanner(appliedIndex);
+  let isLastSegmentFull = false;
   for (const segment of segments) {
     const path = `${directory}/${segment.name}`;
     const file = disk.open(path, { mode: "read" });
@@ -98,11 +103,12 @@ export function* scanWal(
       const isLast = segment === segments.at(-1);
       const reader = new SegmentReader({ file, isLast, crc: 0, verifyEntries: true });
       yield* scanner.scan(reader, { ...segment, path, isLast, unreadable });
+      isLastSegmentFull = reader.offset >= file.sizeBytes();
     } finally {
       file.close();
     }
   }
-  return scanner.result(segments);
+  return { ...scanner.result(segments), isLastSegmentFull };
 }
 
 /** Returns the term of a readable entry or snapshot. */
@@ -239,6 +245,7 @@ class Scanner {
   #lastIndex = 0;
   /** The entries in `#runs` up to this index can no longer be overwritten. */
   #settledIndex = 0;
+  #chainBreakIndex = -1;
   #isVoteKnown = true;
   #isLastIndexKnown = true;
   #mayBeRestored = false;
@@ -263,7 +270,7 @@ class Scanner {
     this.#previous = { segment, crc: reader.crc };
   }
 
-  result(segments: readonly SegmentName[]): WalScan {
+  result(segments: readonly SegmentName[]): Omit<WalScan, "isLastSegmentFull"> {
     const commit = this.#hardState?.commit ?? 0;
     const snapshots = this.#snapshots
       .filter(({ index }) => index <= commit)
@@ -279,6 +286,7 @@ class Scanner {
       holes: [...this.#holes].map(([sequence, error]) => ({ error, isObsolete: sequence < start })),
       hasStartSegment: start >= 0,
       isEndIntact: segments.length > 0 && this.#isVoteKnown && this.#isLastIndexKnown,
+      chainBreakIndex: this.#chainBreakIndex,
       tornOffset: this.#tornOffset,
       mayBeRestored: this.#mayBeRestored,
     };
@@ -358,6 +366,7 @@ class Scanner {
     const { segment } = this.#previous;
     const isNext = sequence === segment.sequence + 1;
     if (isNext && crc === this.#previous.crc) return;
+    if (!this.#holes.has(segment.sequence)) this.#chainBreakIndex = this.#lastIndex;
     const reason = isNext
       ? "the next segment does not continue it (walpb: crc mismatch)"
       : `the segment with sequence ${segment.sequence + 1} is missing`;

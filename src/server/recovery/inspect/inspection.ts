@@ -193,6 +193,12 @@ export function* inspect(
   };
 }
 
+/** Reports whether there is a WAL in the default location, although --wal-dir names another. */
+export function hasOtherLog(disk: Disk, options: DataDirOptions): boolean {
+  const { wal } = memberPaths({ ...options, walDir: undefined });
+  return resolve(options.walDir ?? wal) !== resolve(wal) && hasWal(disk, wal);
+}
+
 /**
  * Reports whether a database is fresh from a restore, and the log is not the one that the restore
  * wrote. Only a restore has keys as soon as its members are added, and a snapshot in term 1.
@@ -205,9 +211,7 @@ export function isHalfRestored(
   { snapshot, lastIndex }: { readonly snapshot: WalSnapshot; readonly lastIndex: number },
 ): boolean {
   if (!hasKeys || appliedIndex > memberCount) return false;
-  const { wal } = memberPaths({ ...options, walDir: undefined });
-  const hasOtherLog = resolve(options.walDir ?? wal) !== resolve(wal) && hasWal(disk, wal);
-  if (snapshot.term === 1) return hasOtherLog && lastIndex > snapshot.index;
+  if (snapshot.term === 1) return hasOtherLog(disk, options) && lastIndex > snapshot.index;
   // A recovery that has lost the index starts just as low.
   return snapshot.index === 0 || snapshot.index !== appliedIndex;
 }

@@ -14,7 +14,13 @@ import { removeQuietly } from "../../../io/io.ts";
 import { attempt, isProgrammingError, runInSlices, type Task } from "../../../io/task.ts";
 import { checkDiskSpace, DiskSpaceError, WAL_RESERVE_BYTES } from "../../../storage/disk-space.ts";
 import { reachFrom, termAt } from "../../../storage/wal/scan.ts";
-import { type Commit, type Inspection, readCommits, verifyCommit } from "../inspect/inspection.ts";
+import {
+  type Commit,
+  hasOtherLog,
+  type Inspection,
+  readCommits,
+  verifyCommit,
+} from "../inspect/inspection.ts";
 import { pageEvidence } from "../inspect/leaf-merge.ts";
 import { type Leaf, type PageScan, scanPages } from "../inspect/page-scan.ts";
 import { findLoss, isForeign, isRejected } from "../judge/plan.ts";
@@ -166,6 +172,10 @@ class Rebuild {
         isBehindPages(draft),
         `the database's pages have revision ${pages?.revision}, which the WAL does not reach`,
       ),
+      unknownIf(
+        mode !== "intact" && wal.isLastSegmentFull,
+        "the last WAL segment is full, so a later one may be missing",
+      ),
       // A crash alone does not damage a database, so this write may have been acknowledged.
       unknownIf(
         mode !== "intact" && wal.tornOffset !== undefined,
@@ -175,6 +185,10 @@ class Rebuild {
     const { dropped } = inspection;
     const history = weakest(
       draft.facts.history,
+      unknownIf(
+        mode !== "intact" && hasOtherLog(disk, inspection.options),
+        "the data directory has a second WAL, which a restore without --wal-dir may have left",
+      ),
       contradictedIf(
         mode !== "intact" &&
           dropped.term < (termAt(wal, Math.min(dropped.index, wal.lastIndex)) ?? 0),
@@ -349,6 +363,10 @@ class Rebuild {
           unknownIf(
             !isMatch && (tie === "doubtful" || tie === "differs"),
             `${name} lacks values that the WAL has written`,
+          ),
+          unknownIf(
+            !isMatch && index < wal.chainBreakIndex && replayed.index > wal.chainBreakIndex,
+            "the WAL's segments do not continue each other",
           ),
           unknownIf(isDisputed, "the database looks intact, but differs from the WAL"),
         ),
