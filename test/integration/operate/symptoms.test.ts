@@ -87,7 +87,7 @@ describe("symptoms", { concurrency: true }, () => {
     copyFileSync(ca.issue("renewed").certFile, server.certFile);
     // On a fast host, the member still has the previous report in its cache.
     const isReported = async () =>
-      /would fail to start.*private key does not match/s.test(await ctl("status"));
+      /would fail after a restart.*private key does not match/s.test(await ctl("status"));
     await until(isReported, { what: "a warning about the mismatched certificate" });
     assert.deepEqual(await expiries(), before);
   });
