@@ -21,10 +21,9 @@ export async function quotaOf(
   session: CtlSession,
   endpoint: string,
   { dbSizeQuota }: StatusResponse,
+  fetchedMetrics?: string,
 ): Promise<number> {
-  const series = "etcd_server_quota_backend_bytes";
-  return Math.max(
-    0,
-    dbSizeQuota || (metricValue(await fetchMetrics(session, endpoint), series) ?? 0),
-  );
+  if (dbSizeQuota) return Math.max(0, dbSizeQuota);
+  const metrics = fetchedMetrics ?? (await fetchMetrics(session, endpoint));
+  return Math.max(0, metricValue(metrics, "etcd_server_quota_backend_bytes") ?? 0);
 }

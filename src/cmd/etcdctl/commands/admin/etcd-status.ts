@@ -65,11 +65,11 @@ export async function readEtcdFacts(
         (error) => (STUCK_CODES.includes(codeOf(error)) ? COMMIT_TIMEOUT_MS : undefined),
       );
   const status = await maintenance.status(session.callOptions);
-  const [{ members }, metrics, limit] = await Promise.all([
+  const [{ members }, metrics] = await Promise.all([
     isLearner ? { members: [] } : new Cluster(connection).memberList({}, session.callOptions),
     fetchMetrics(session, endpoint),
-    quotaOf(session, endpoint, status),
   ]);
+  const limit = await quotaOf(session, endpoint, status, metrics);
   const own: MemberReport = {
     ...newMemberReport(),
     etcdVersion: printable(status.version),
