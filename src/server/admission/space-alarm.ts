@@ -23,7 +23,7 @@ import type { SpaceBudget } from "./space-budget.ts";
 
 /**
  * Clients can raise any number of alarms, for members that do not exist.
- * @atLeast 8 The alarms of members that object must not crowd out the others.
+ * @atLeast 8 Alarms that are still needed must not crowd out the others.
  */
 const MAX_CONCURRENT_DISARMS = 64;
 
@@ -98,7 +98,7 @@ export class SpaceAlarm {
       .filter(({ memberID }) => raft.isLeader || memberID === memberId);
   }
 
-  /** Disarms the `obsoleteAlarms` whose members do not object. Returns false if there are none. */
+  /** Disarms the `obsoleteAlarms` unless their members need them. True if it disarmed any. */
   *disarmObsolete(timeoutMs: number): Task<boolean> {
     const alarms = this.obsoleteAlarms().slice(0, MAX_CONCURRENT_DISARMS);
     return (yield* all(alarms.map((alarm) => this.#disarmIfAgreed(alarm, timeoutMs)))).includes(
@@ -118,11 +118,11 @@ export class SpaceAlarm {
       });
       // An etcd member's alarm is about its file. A member that does not respond raises its alarm
       // again if it still needs it.
-      const objects =
+      const isStillNeeded =
         response instanceof PeerError
           ? response.kind === "unsupported"
           : state.mvcc.spaceUsage.liveBytes >= response.disarmBelowBytes;
-      if (objects) return false;
+      if (isStillNeeded) return false;
     }
     const body = encodeAlarmRequest({ ...alarm, action: AlarmAction.DEACTIVATE });
     yield* proposeInternal(admission, RequestField.Alarm, body);

@@ -9,7 +9,7 @@
 //   memory   the old revisions that the key index can hold
 //
 // Auto-maintenance compacts before history reaches its budget (maintenance/policy.ts). If it falls
-// behind, writes are delayed (write-queue.ts), but never rejected.
+// behind, writes are delayed (write-queue.ts). They never fail for lack of space.
 
 import type { Disk } from "../../io/io.ts";
 import { GUARANTEED_QUOTA_RATIO } from "../../state/accounting/quota.ts";
@@ -42,7 +42,7 @@ export interface HistoryBudget {
 export type Overflow = "none" | "nearly full" | "full";
 
 interface SpaceBudgetDeps {
-  readonly options: Pick<MemberOptions, "autoMaintenance" | "autoCompaction" | "walSegmentBytes">;
+  readonly options: Pick<MemberOptions, "autoCompaction" | "walSegmentBytes">;
   readonly state: Pick<State, "mvcc" | "quota">;
   readonly backend: Backend;
   readonly wal: Pick<Wal, "segments">;
@@ -57,8 +57,8 @@ export class SpaceBudget {
   /** True if the file's free pages do harm, because the WAL needs the space or etcd counts them. */
   mustShrink = false;
   readonly #deps: SpaceBudgetDeps;
-  #diskBytes = Number.POSITIVE_INFINITY;
-  #fileBytes = Number.POSITIVE_INFINITY;
+  #diskBudgetBytes = Number.POSITIVE_INFINITY;
+  #fileBudgetBytes = Number.POSITIVE_INFINITY;
 
   constructor(deps: SpaceBudgetDeps) {
     this.#deps = deps;
@@ -76,46 +76,49 @@ export class SpaceBudget {
     const missingSegments = hasSeparateWal ? 0 : PEAK_WAL_SEGMENTS - wal.segments.length;
     const reservedBytes = Math.max(1, missingSegments) * segmentBytes;
     // History that fills its pages poorly inflates this value, which tightens the budgets.
-    const otherBytes = backend.sizeInUseBytes + backend.uncommittedBytes - historyBytes;
-    const leftBytes = backend.sizeBytes + freeBytes - otherBytes;
+    const nonHistoryBytes = backend.sizeInUseBytes + backend.uncommittedBytes - historyBytes;
+    const availableBytes = backend.sizeBytes + freeBytes - nonHistoryBytes;
     // Discarding less than half a segment would not save a disk that something else is filling.
-    this.#diskBytes = Math.max(
+    this.#diskBudgetBytes = Math.max(
       segmentBytes / 2,
-      (leftBytes - backend.pinnedBytes - reservedBytes) / 4,
+      (availableBytes - backend.pinnedBytes - reservedBytes) / 4,
     );
 
     const isFileCounted = countsFile || anyPeerCountsFile();
-    this.#fileBytes = isFileCounted
-      ? this.#withMinimum(GUARANTEED_QUOTA_RATIO * quotaBytes - otherBytes)
+    this.#fileBudgetBytes = isFileCounted
+      ? this.#withMinimum(GUARANTEED_QUOTA_RATIO * quotaBytes - nonHistoryBytes)
       : Number.POSITIVE_INFINITY;
     this.mustShrink =
       freeBytes < reservedBytes || (isFileCounted && backend.sizeBytes > quotaBytes);
 
-    if (otherBytes > quotaBytes && leftBytes < 2 * segmentBytes) this.overflow = "full";
-    else if (otherBytes > GUARANTEED_QUOTA_RATIO * quotaBytes && leftBytes < 4 * segmentBytes) {
+    if (nonHistoryBytes > quotaBytes && availableBytes < 2 * segmentBytes) this.overflow = "full";
+    else if (
+      nonHistoryBytes > GUARANTEED_QUOTA_RATIO * quotaBytes &&
+      availableBytes < 4 * segmentBytes
+    ) {
       this.overflow = "nearly full";
     } else this.overflow = "none";
   }
 
   get tightest(): HistoryBudget {
     const budgets: HistoryBudget[] = [
-      { kind: "quota", maxBytes: this.#quotaBytes },
-      { kind: "disk", maxBytes: this.#diskBytes },
-      { kind: "file", maxBytes: this.#fileBytes },
-      { kind: "memory", maxBytes: this.#memoryBytes },
+      { kind: "quota", maxBytes: this.#quotaBudgetBytes },
+      { kind: "disk", maxBytes: this.#diskBudgetBytes },
+      { kind: "file", maxBytes: this.#fileBudgetBytes },
+      { kind: "memory", maxBytes: this.#memoryBudgetBytes },
     ];
     return budgets.reduce((left, right) => (right.maxBytes < left.maxBytes ? right : left));
   }
 
-  /** Like `tightest`, without allocating, and without memory, which has its own admission. */
-  get maxHistoryBytes(): number {
-    return Math.min(this.#quotaBytes, this.#diskBytes, this.#fileBytes);
-  }
-
-  /** History as a multiple of `maxHistoryBytes`, or 0 if auto-maintenance will not reduce it. */
+  /**
+   * History as a multiple of its tightest budget, or 0 if auto-maintenance will not reduce it. The
+   * memory budget is left out, because memory has its own admission control.
+   */
   get pressure(): number {
     const { mvcc, quota } = this.#deps.state;
-    return quota.countsFile ? 0 : mvcc.spaceUsage.historyBytes / this.maxHistoryBytes;
+    if (quota.countsFile) return 0;
+    const maxBytes = Math.min(this.#quotaBudgetBytes, this.#diskBudgetBytes, this.#fileBudgetBytes);
+    return mvcc.spaceUsage.historyBytes / maxBytes;
   }
 
   /** The live data below which this member does not need a NOSPACE alarm; 0 if it always does. */
@@ -125,12 +128,12 @@ export class SpaceBudget {
     return Math.min(Math.ceil(GUARANTEED_QUOTA_RATIO * quotaBytes), Number.MAX_SAFE_INTEGER);
   }
 
-  get #quotaBytes(): number {
+  get #quotaBudgetBytes(): number {
     const { state } = this.#deps;
     return this.#withMinimum(state.quota.quotaBytes - state.mvcc.spaceUsage.liveBytes);
   }
 
-  get #memoryBytes(): number {
+  get #memoryBudgetBytes(): number {
     const { state, memory, options } = this.#deps;
     const { historyBytes, historyRecords } = state.mvcc.spaceUsage;
     // Memory that is merely high is no reason to override the operator's retention.

@@ -207,7 +207,7 @@ export class AutoMaintenance {
       // A file cannot always shrink, for example while a snapshot pins its last pages.
       if (result === "done" && (rule.action !== "defragment" || evaluate() === undefined)) {
         retryMs = minRetryMs;
-        // These two are soon due again, for little gain.
+        // Under steady writes, these rules would otherwise run again at once, for little gain.
         if (rule.name === "expire" || rule.name === "repack")
           yield* sleep(clock, HISTORY_WINDOW_MS);
       } else {

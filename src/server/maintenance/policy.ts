@@ -7,8 +7,8 @@
 //   repack    If that is not enough, also merge the pages that compactions have left partly empty.
 //   disarm    Clear NOSPACE once live data fits again.
 //
-// The rules are independent, so that one that is slow or failing does not hold up the others. No
-// rule predicts the write rate: if eviction falls behind, admission control delays the writes.
+// The rules are independent, so that one that is slow or failing does not hold up the others.
+// Eviction does not predict the write rate: if it falls behind, writes are delayed.
 
 import { humanSize, percent } from "../../base/human-size.ts";
 import type { HistoryCut } from "../../state/mvcc/history-size.ts";
@@ -101,18 +101,23 @@ function reasonToExpire(inputs: PolicyInputs): string | undefined {
 }
 
 function reasonToShrink(inputs: PolicyInputs): string | undefined {
-  return reasonToReach(inputs, inputs.inUseBytes, "free");
+  return reasonToDefragment(inputs, inputs.inUseBytes, "free");
 }
 
 function reasonToRepack(inputs: PolicyInputs): string | undefined {
   // Free pages do not count, because a repack reads the whole file, and shrinking does not.
   const { inUseBytes, fragmentedBytes, fileBytes, quotaBytes } = inputs;
-  const isBarelyOver = fileBytes > quotaBytes && inUseBytes > (1 - MIN_GAIN) * quotaBytes;
-  const shrunk = { ...inputs, fileBytes: isBarelyOver ? fileBytes : inUseBytes };
-  return reasonToReach(shrunk, inUseBytes - fragmentedBytes, "possibly fragmented");
+  // The exception is a file above the quota that shrinking alone may not bring below it.
+  const mayStayOverQuota = fileBytes > quotaBytes && inUseBytes > (1 - MIN_GAIN) * quotaBytes;
+  const shrunk = { ...inputs, fileBytes: mayStayOverQuota ? fileBytes : inUseBytes };
+  return reasonToDefragment(shrunk, inUseBytes - fragmentedBytes, "possibly fragmented");
 }
 
-function reasonToReach(inputs: PolicyInputs, minBytes: number, waste: string): string | undefined {
+function reasonToDefragment(
+  inputs: PolicyInputs,
+  minBytes: number,
+  waste: string,
+): string | undefined {
   const { fileBytes, quotaBytes, mustShrink } = inputs;
   const targetBytes = minBytes + (mustShrink ? 0 : inputs.refillBytes);
   const gain = (fileBytes - targetBytes) / quotaBytes;

@@ -154,12 +154,12 @@ function* fill(
   backend.resetApplied(index, root?.term ?? 0);
   const tie = yield* runInSlices(clock, compareWithLog(sources, state, backend, index));
   // An intact file that shares no record with the WAL was probably put there by an operator.
-  const isStranger =
+  const isUnrelated =
     isWellFormed && copied.count > 0 && evidence.lastAnchorIndex === 0 && tie !== "agrees";
   if (
     tie === "differs"
-      ? isMatch || (isStranger && wal.mayBeRestored)
-      : isStranger && database.isOutdated
+      ? isMatch || (isUnrelated && wal.mayBeRestored)
+      : isUnrelated && database.isOutdated
   )
     throw otherHistoryError(sources);
 
