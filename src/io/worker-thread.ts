@@ -1,9 +1,17 @@
 // Requests and replies between the main thread and a worker thread. The worker starts with the
 // first request. If it crashes, its pending requests fail and the next request starts a new worker.
+//
+// Workers keep the process's priority, because systemd's `SystemCallFilter=~@resources` kills a
+// process that calls setpriority(2).
 
-import { readlinkSync } from "node:fs";
-import { setPriority } from "node:os";
 import { parentPort, Worker, type WorkerOptions } from "node:worker_threads";
+
+/**
+ * The address range for a worker's compiled code. V8 maps all of it as writable, by default 512 MiB,
+ * and aborts the process if strict memory accounting (vm.overcommit_memory=2) denies that.
+ * @fixed V8 also aborts if the code does not fit.
+ */
+const CODE_RANGE_MB = 16;
 
 interface Envelope<Body> {
   readonly id: number;
@@ -27,7 +35,8 @@ export class WorkerThread<Request, Reply> {
   constructor(name: string, source: string | URL, options: WorkerOptions = {}) {
     this.#name = name;
     this.#source = source;
-    this.#options = { ...options, eval: typeof source === "string" };
+    const resourceLimits = { ...options.resourceLimits, codeRangeSizeMb: CODE_RANGE_MB };
+    this.#options = { ...options, resourceLimits, eval: typeof source === "string" };
   }
 
   /**
@@ -89,20 +98,4 @@ export function serveRequests<Request, Reply>(
   };
   // An unhandled rejection ends the worker, which fails its requests.
   parentPort!.on("message", (request: Envelope<Request>) => void respond(request));
-}
-
-/**
- * The nice value of a CPU-bound worker, which slightly favors the main thread. A higher value
- * starves the worker: with a nice value of 5, logins took over 5 s when 12 other threads were busy.
- */
-const NICENESS = 2;
-
-/** Lowers this thread's priority. On Linux, priorities are per thread and set by thread ID. */
-export function lowerThreadPriority(): void {
-  try {
-    const thread = Number(readlinkSync("/proc/thread-self").split("/").pop());
-    setPriority(thread, NICENESS);
-  } catch {
-    // Other platforms have no per-thread priority, so the worker keeps the default.
-  }
 }

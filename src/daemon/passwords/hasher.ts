@@ -1,5 +1,5 @@
 // Runs bcrypt on a worker thread, so that hashing does not block the event loop. The worker starts
-// on first use and runs at a lower priority than the main thread.
+// on first use.
 
 import { workerSource } from "../../io/worker-source.ts";
 import { WorkerThread } from "../../io/worker-thread.ts";

@@ -2,7 +2,7 @@
 
 import { randomBytes } from "node:crypto";
 import { compareSync, encodeBase64, hashSync } from "bcryptjs";
-import { lowerThreadPriority, serveRequests } from "../../io/worker-thread.ts";
+import { serveRequests } from "../../io/worker-thread.ts";
 
 export type PasswordRequest =
   | { readonly password: string; readonly cost: number }
@@ -21,7 +21,6 @@ function newSalt(cost: number): string {
   return `$2a$${String(cost).padStart(2, "0")}$${encodeBase64(randomBytes(SALT_BYTES), SALT_BYTES)}`;
 }
 
-lowerThreadPriority();
 serveRequests<PasswordRequest, PasswordReply>((request) =>
   "hash" in request
     ? compareSync(request.password, request.hash)
