@@ -19,11 +19,11 @@ import { formatLicenses } from "./bundle/licenses.ts";
 import { bundleStandalone } from "./bundle.ts";
 import { ROOT } from "./paths.ts";
 import {
+  addonFiles,
   architectureOf,
   buildExecutable,
   hostArchitecture,
   installBinaries,
-  runtimeFile,
   runtimePackages,
 } from "./release/binaries.ts";
 import { createArchive, sha256 } from "./release/common.ts";
@@ -86,10 +86,12 @@ function stageRelease(executable: string, staging: string): void {
   installBinaries(executable, staging);
   for (const path of DOCUMENTS) cpSync(join(ROOT, path), join(staging, path), { recursive: true });
   cpSync(join(ROOT, "tools/release/README.md"), join(staging, "README.md"));
-  const addon = join(staging, "lib/quorate/koffi.node");
-  cpSync(runtimeFile(architectureOf(executable), "koffi"), addon);
-  // The binaries do not load an addon that other users can write.
-  chmodSync(addon, 0o644);
+  for (const [name, source] of Object.entries(addonFiles(architectureOf(executable)))) {
+    const addon = join(staging, "lib/quorate", name);
+    cpSync(source, addon);
+    // The binaries do not load an addon that other users can write.
+    chmodSync(addon, 0o644);
+  }
   writeFileSync(join(staging, "LICENSES.txt"), formatLicenses(packages));
 }
 

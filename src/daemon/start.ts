@@ -36,7 +36,7 @@ import {
 import { peerTransportOptions, portTls } from "./config/port-tls.ts";
 import { checkPermissions, recordPeerTls } from "./data-directory.ts";
 import { type LoadedConfig, memberOptions } from "./load-config.ts";
-import { BcryptHasher } from "./passwords/hasher.ts";
+import { BcryptHasher, loadNativeBcrypt } from "./passwords/hasher.ts";
 import { type PreparedStart, prepareStart } from "./prepare-start.ts";
 import type { Host } from "./process.ts";
 import { AuditFile } from "./telemetry/audit-file.ts";
@@ -169,7 +169,7 @@ export class RunningMember {
         }),
       listDirectory: (path, done) =>
         readdir(path, (error, names) => done(error?.code === "ENOENT" ? [] : (error ?? names))),
-      hasher: (hasher ??= new BcryptHasher()),
+      hasher: (hasher ??= new BcryptHasher(loadNativeBcrypt.bind(null, config.dataDir))),
       connectedClients: () => this.#clientPorts.connectedClients(),
       processStats: () => this.#clientPorts.processStats(),
       cpuMs: processCpuMs,

@@ -94,8 +94,13 @@ function loadTemporaryCopy(directory: string, content: Uint8Array): unknown {
   }
 }
 
+let loadedCount = 0;
+
 function loadDescriptor(descriptor: number): unknown {
   const module = { exports: {} };
-  process.dlopen(module, `/proc/self/fd/${descriptor}`);
+  // Descriptors are reused, and for a path that it has seen, the dynamic linker returns the earlier
+  // addon. Each addon therefore gets its own spelling of the path.
+  process.dlopen(module, `/proc/self/fd/${"./".repeat(loadedCount)}${descriptor}`);
+  loadedCount++;
   return module.exports;
 }

@@ -59,6 +59,15 @@ export function runtimeFile(arch: Architecture, name: "node" | "koffi"): string 
   return join(installRuntimes(arch), TARGETS[arch][name]);
 }
 
+/** Returns the paths of the native addons, by the names under which the executable loads them. */
+export function addonFiles(arch: Architecture): Record<string, string> {
+  const prebuilds = join(ROOT, "node_modules", "bcrypt", "prebuilds");
+  return {
+    "bcrypt.node": join(prebuilds, `linux-${TARGETS[arch].cpu}`, "bcrypt.glibc.node"),
+    "koffi.node": runtimeFile(arch, "koffi"),
+  };
+}
+
 /** Returns the node_modules folder with Node.js and the native addon for an architecture. */
 function installRuntimes(arch: Architecture): string {
   const { cpu } = TARGETS[arch];
@@ -81,7 +90,10 @@ function installRuntimes(arch: Architecture): string {
 /** Returns what the executable contains in addition to the bundled packages. */
 export function runtimePackages(): PackageInfo[] {
   const node = readPackageInfo(join(runtimeFile(hostArchitecture(), "node"), "../.."));
-  return [{ ...node, name: "node" }, readPackageInfo(join(ROOT, "node_modules", "koffi"))];
+  const addons = ["bcrypt", "koffi"].map((name) =>
+    readPackageInfo(join(ROOT, "node_modules", name)),
+  );
+  return [{ ...node, name: "node" }, ...addons];
 }
 
 /**
@@ -132,7 +144,7 @@ export function buildExecutable(
     execArgvExtension: "none",
     assets: {
       ...Object.fromEntries(files.map((name) => [name, name])),
-      "koffi.node": runtimeFile(arch, "koffi"),
+      ...addonFiles(arch),
     },
   };
   writeFileSync(join(bundleDir, "sea.json"), JSON.stringify(config));

@@ -12,9 +12,9 @@ test("the bundled worker starts and responds", () => {
   const program = `
     const worker = new (require("node:worker_threads").Worker)(process.argv[1]);
     worker.on("message", ({ body }) => { console.log(body); worker.terminate(); });
-    worker.postMessage({ id: 1, body: { password: "secret", hash: process.argv[2] } });`;
+    worker.postMessage({ id: 1, body: { password: "secret", setting: process.argv[2] } });`;
   const output = execFileSync(process.execPath, ["-e", program, path, GO_HASH], {
     encoding: "utf8",
   });
-  assert.equal(output, "true\n");
+  assert.equal(output, `${GO_HASH}\n`);
 });
