@@ -39,7 +39,12 @@ import {
   measureFailover,
   measureHighRtt,
 } from "./measure/cluster.ts";
-import { measureFirstPuts, measureIndexRebuild, measureNewCluster } from "./measure/cold.ts";
+import {
+  measureCpuLimits,
+  measureFirstPuts,
+  measureIndexRebuild,
+  measureNewCluster,
+} from "./measure/cold.ts";
 import { measureCompaction } from "./measure/compaction.ts";
 import { measureContention } from "./measure/contention.ts";
 import { measureGrayFailures } from "./measure/gray-failures.ts";
@@ -88,7 +93,7 @@ const SUITES: Record<string, readonly string[]> = {
 const SUMMARY_LOADS = ["2kb", "idle-tls"];
 
 /** Groups that run only when named, because they need extra tools, time or disk space. */
-const OPT_IN_GROUPS = ["kubernetes", "scale", "sustained", "gray-failures"];
+const OPT_IN_GROUPS = ["kubernetes", "scale", "sustained", "gray-failures", "cpu-limits"];
 
 /** These groups use the source build, because they preload a module or compare with Node.js. */
 const SOURCE_GROUPS = ["cli", "stalls"];
@@ -124,6 +129,7 @@ function benchmarks(
     ["first-puts", measureFirstPuts],
     ["new-cluster", measureNewCluster],
     ["index-rebuild", measureIndexRebuild],
+    ["cpu-limits", measureCpuLimits],
     ["cli", measureCli],
     ["watch", measureWatch],
     ["lease", measureLeases],

@@ -4,7 +4,7 @@
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { MemoryCgroup } from "../../test/support/memory-cgroups.ts";
+import { Cgroup } from "../../test/support/cgroups.ts";
 import {
   type ClusterMember,
   type MemberConfig,
@@ -36,6 +36,8 @@ interface ClusterOptions {
   readonly rttMs?: number;
   /** Replaces the first member's binary, for example with a script that wraps it. */
   readonly firstProgram?: string;
+  /** Each member's CPU limit. */
+  readonly millicores?: number;
 }
 
 interface RestartOptions {
@@ -76,12 +78,20 @@ export class BenchCluster {
   readonly #cluster: ProcessCluster;
   readonly #directory: string;
   /** By member index. Empty if memory is not limited. */
-  readonly #cgroups: MemoryCgroup[] = [];
+  readonly #cgroups: Cgroup[] = [];
 
   static async start(
     kind: ServerKind,
     binaries: Binaries,
-    { members = 3, tls, peerTls, flags = [], rttMs = 0, firstProgram }: ClusterOptions = {},
+    {
+      members = 3,
+      tls,
+      peerTls,
+      flags = [],
+      rttMs = 0,
+      firstProgram,
+      millicores,
+    }: ClusterOptions = {},
   ): Promise<BenchCluster> {
     const directory = mkdtempSync(join(tmpdir(), `quorate-bench-cluster-${kind}-`));
     const programs = Array<string>(members).fill(binaryOf(kind, binaries));
@@ -92,6 +102,7 @@ export class BenchCluster {
       tls: tls && { trustedFile: tls.certFile, filesOf: () => tls },
       peerLinks: rttMs > 0 ? { rttMs } : "direct",
       hasDefaultTimeouts: true,
+      limits: { millicores },
     });
     return new BenchCluster(kind, cluster, directory, tls);
   }
@@ -128,7 +139,7 @@ export class BenchCluster {
     await Promise.all(this.members.map((member) => member.stop("SIGTERM")));
     for (const [index, { config }] of this.members.entries()) {
       if (memoryLimitBytes !== undefined) {
-        this.#cgroups[index] = new MemoryCgroup(memoryLimitBytes);
+        this.#cgroups[index] = new Cgroup({ memoryBytes: memoryLimitBytes });
         // Pages that are already cached would not count toward the limit.
         dropPageCache(config.dataDir);
       }
@@ -141,7 +152,7 @@ export class BenchCluster {
   /** Starts a member that is not running, in its cgroup if it has one. */
   startMember(index: number, flags: readonly string[] = []): void {
     const member = this.members[index]!;
-    member.launcher = this.#cgroups[index]?.launcher ?? [];
+    member.launcher = this.#cgroups[index]?.launcher ?? member.launcher;
     member.start(flags);
   }
 

@@ -4,11 +4,13 @@
 import { mkdtempSync, readdirSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import { stockBinaries } from "../../tools/stock.ts";
 import { type Bench, type Row, rowsFor } from "../analysis/rows.ts";
 import { BenchCluster } from "../harness/cluster-servers.ts";
 import { capture, median, runLoad } from "../harness/loads.ts";
-import { put } from "../harness/scenarios.ts";
-import { KINDS, type ServerKind, startServer } from "../harness/servers.ts";
+import { put, USER } from "../harness/scenarios.ts";
+import { cpuSeconds, KINDS, type ServerKind, startServer } from "../harness/servers.ts";
 
 const PORT: Record<ServerKind, number> = { stock: 26300, quorate: 26400 };
 const SEQUENTIAL_PUTS = 1000;
@@ -16,6 +18,10 @@ const CLUSTER_PUTS = 10_000;
 /** The number of consecutive loads on the same cluster. */
 const CLUSTER_LOADS = 3;
 const REBUILT_KEYS = 1_000_000;
+/** The CPU limits of Bitnami's two smallest resource presets. */
+const MILLICORES = [150, 375];
+/** A process that has used up its CPU quota is throttled until the end of this period. */
+const THROTTLING_PERIOD_MS = 100;
 
 /** Measures the CPU time of a new member from exec to the end of 1,000 sequential puts. */
 export async function measureFirstPuts(bench: Bench): Promise<Row[]> {
@@ -62,6 +68,64 @@ export async function measureNewCluster(bench: Bench): Promise<Row[]> {
     );
     return row("throughput", "ops/s", medianOf(n), { minRatio: 1.5 });
   });
+}
+
+/** Measures what clients and operators wait for when members run in small pods. Needs root. */
+export async function measureCpuLimits(bench: Bench): Promise<Row[]> {
+  const rows: Row[] = [];
+  for (const millicores of MILLICORES) {
+    const workload = `3 new members with ${millicores} millicores each`;
+    const medianOf = await alternate(bench, workload, async (kind) => {
+      // Logging is a part of the cost of startup.
+      const options = { millicores, flags: ["--log-level=info"] };
+      const cluster = await BenchCluster.start(kind, bench.binaries, options);
+      return sampleLimitedCluster(bench, cluster).finally(() => cluster.stop());
+    });
+    const row = rowsFor(workload);
+    rows.push(
+      row("p99 of the first 1,000 puts at 40/s", "ms", medianOf(0), { max: THROTTLING_PERIOD_MS }),
+      row("p99 of the next 1,500", "ms", medianOf(1), { max: THROTTLING_PERIOD_MS }),
+      row("restart of a follower, 2,000 entries behind", "ms", medianOf(2), { maxRatio: 2 }),
+      row("CPU time of that restart", "ms", medianOf(3)),
+      row("first login after the restart", "ms", medianOf(4)),
+      row("CPU time of that login", "ms", medianOf(5), { maxRatio: 2 }),
+    );
+  }
+  return rows;
+}
+
+/** @throws Error if a put fails, or the login does not succeed within etcdctl's default timeout */
+async function sampleLimitedCluster({ tools }: Bench, cluster: BenchCluster): Promise<number[]> {
+  const { members, endpoints } = cluster;
+  const putP99Ms = async (targets: string[], total: number, ...flags: string[]) => {
+    const load = put(tools, targets.join(","), /* clients */ 20, /* conns */ 2, total);
+    const args = [...load.args, "--val-size=1000", "--key-space-size=500", ...flags];
+    return (await runLoad(cluster, { ...load, args })).p99Ms;
+  };
+  const firstP99Ms = await putP99Ms(endpoints, 1000, "--rate=40");
+  const nextP99Ms = await putP99Ms(endpoints, 1500, "--rate=40");
+  await putP99Ms(endpoints, 6000);
+
+  const leaderIndex = await cluster.leaderIndex();
+  const leader = members[leaderIndex]!;
+  const follower = members[(leaderIndex + 1) % members.length]!;
+  const etcdctl = stockBinaries("3.7")["etcdctl"]!;
+  await follower.stop("SIGKILL");
+  await putP99Ms([leader.endpoint], 2000);
+  await capture(etcdctl, [`--endpoints=${leader.endpoint}`, "user", "add", USER]);
+  await capture(etcdctl, [`--endpoints=${leader.endpoint}`, "auth", "enable"]);
+
+  const startMs = performance.now();
+  follower.start();
+  await follower.untilReady(async () => {
+    // More frequent probes would use a noticeable part of the member's quota.
+    await sleep(THROTTLING_PERIOD_MS);
+    return (await follower.probe("/readyz")).status === 200;
+  });
+  const [readyMs, readyCpuMs] = [performance.now(), 1000 * cpuSeconds(follower.pid)];
+  await capture(etcdctl, [`--endpoints=${follower.endpoint}`, `--user=${USER}`, "get", "key"]);
+  const login = [performance.now() - readyMs, 1000 * cpuSeconds(follower.pid) - readyCpuMs];
+  return [firstP99Ms, nextP99Ms, readyMs - startMs, readyCpuMs, ...login];
 }
 
 /** Measures startup without an index checkpoint, as after a migration from etcd or a restore. */

@@ -8,7 +8,7 @@
 import { mkdtempSync, statfsSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { MemoryCgroup } from "../../test/support/memory-cgroups.ts";
+import { Cgroup } from "../../test/support/cgroups.ts";
 import { type Bench, formatValue, type Row, rowsFor } from "../analysis/rows.ts";
 import { durationText, savePeriods } from "../analysis/sustained-chart.ts";
 import { BenchCluster } from "../harness/cluster-servers.ts";
@@ -112,7 +112,7 @@ function freeBytes(): number {
 
 /** Returns the reason why a scenario cannot run on this host, if there is one. */
 function findObstacle({ scenario, settings }: Selection): string | undefined {
-  if (scenario.needsCgroups && !MemoryCgroup.isAvailable()) {
+  if (scenario.needsCgroups && !Cgroup.isAvailable()) {
     return "it needs root and a memory cgroup controller to limit the members' memory";
   }
   const neededBytes = (scenario.diskBytes ?? 0) * settings.scale + MIN_FREE_BYTES;

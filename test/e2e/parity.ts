@@ -2,7 +2,7 @@
 // a schedule of clients, faults and operator actions, which runs against stock etcd, the release
 // binaries and a mixed cluster. The three run side by side, so they see the same host noise.
 // The Quorate cluster then has a longer outage, which `etcdctl status` and the alerts must report.
-// Needs Go, root, curl, strace, nftables, loop devices and memory cgroups.
+// Needs Go, root, curl, strace, nftables, loop devices and cgroups.
 //
 //   npm run test:e2e -- parity [OPTIONS] [SEED...]
 //
@@ -10,6 +10,7 @@
 //   --parallel N    how many seeds run at a time; default: 1
 //   --large SCALE   starts from the large fixture, with 20,000 watches at scale 1. The clusters
 //                   then run one after another, and the long outage is omitted
+//   --millicores N  limits each member's CPU time, as in a small pod
 //   --control       runs etcd on both sides, to check the test for false alarms
 //   --keep          keeps the logs and measurements of seeds that pass, too
 //
@@ -57,6 +58,7 @@ const { values: options, positionals } = parseArgs({
     control: { type: "boolean" },
     keep: { type: "boolean" },
     large: { type: "string" },
+    millicores: { type: "string" },
     parallel: { type: "string", default: "1" },
     seeds: { type: "string", default: "1" },
   },
@@ -66,6 +68,7 @@ if (![options.parallel, options.seeds, ...positionals].every((text) => /^[1-9]\d
 }
 checkFaultTools();
 const largeScale = options.large === undefined ? undefined : Number(options.large);
+const millicores = options.millicores === undefined ? undefined : Number(options.millicores);
 const stock = stockBinaries("3.7");
 const tools = {
   etcdctl: stock["etcdctl"]!,
@@ -88,8 +91,10 @@ await Promise.all(
 );
 console.log(`${seeds.length - failedSeeds.length} passed, ${failedSeeds.length} failed`);
 if (failedSeeds.length > 0) {
-  const profile = largeScale === undefined ? "" : `--large ${largeScale} `;
-  console.log(`To reproduce: npm run test:e2e -- parity ${profile}${failedSeeds.join(" ")}`);
+  const profile = (["large", "millicores"] as const).flatMap((name) =>
+    options[name] === undefined ? [] : [`--${name} ${options[name]}`],
+  );
+  console.log(`To reproduce: npm run test:e2e -- parity ${[...profile, ...failedSeeds].join(" ")}`);
   process.exitCode = 1;
 }
 
@@ -103,7 +108,7 @@ function releaseDirectory(): string {
 
 async function testSeed(seed: number): Promise<void> {
   const startMs = performance.now();
-  const generated = generateSchedule(seed);
+  const generated = { ...generateSchedule(seed), millicores };
   const schedule = largeScale === undefined ? generated : forLargeFixture(generated);
   const directory = mkdtempSync(join(tmpdir(), `quorate-parity-${seed}-`));
   const { hasFailed, lines } = await compare(schedule, directory);

@@ -4,6 +4,7 @@
 //
 //   npm run test:e2e -- patroni      bootstrap, switchover, failover, leader failure, restore
 //   npm run test:e2e -- patroni migration    etcd 3.5.1 runs out of space, migrates, and goes back
+//   npm run test:e2e -- patroni small        a rolling restart of the smallest members; needs root
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -29,7 +30,17 @@ const STABLE_MS = 15_000;
  */
 const TIMERS = { ttl: 20, loop_wait: 2, retry_timeout: 8 };
 
-const isMigration = process.argv[3] === "migration";
+/** The smallest configuration in docs/guides/sizing.md. */
+const SMALL_LIMITS = { millicores: 150, memoryBytes: 192 * 2 ** 20 };
+
+const STEPS = {
+  default: ["bootstrap", "switchover", "failover", "leaderFailure", "restore"],
+  migration: ["bootstrap", "outOfSpace", "migrateAndGoBack"],
+  small: ["bootstrap", "rollingRestart"],
+} as const;
+
+const variant = (process.argv[3] ?? "default") as keyof typeof STEPS;
+const isMigration = variant === "migration";
 const firstProgram = isMigration ? etcdBinary("3.5.1") : OUR_ETCD;
 
 type DcsMember = ProcessCluster["members"][number];
@@ -48,6 +59,7 @@ class Scenario {
     const cluster = await ProcessCluster.create(directory, Array(3).fill(firstProgram), {
       flags: isMigration ? ["--quota-backend-bytes=16000000"] : [],
       hasDefaultTimeouts: true,
+      limits: variant === "small" ? SMALL_LIMITS : undefined,
     });
     for (const member of cluster.members) member.start();
     await cluster.untilHealthy(HEALTHY_WITHIN_MS);
@@ -151,27 +163,29 @@ class Scenario {
     await until("pg1 leads", () => this.nodes[0].isPrimary());
   }
 
-  /** A demotion would end the primary's timeline. */
   async migrateAndGoBack(): Promise<void> {
+    for (const program of [OUR_ETCD, firstProgram]) await this.rollingRestart(program);
+  }
+
+  /** A demotion would end the primary's timeline. */
+  async rollingRestart(program: string = OUR_ETCD): Promise<void> {
     const [first] = this.nodes;
     const before = await first.timeline();
-    for (const program of [OUR_ETCD, firstProgram]) {
-      const leader = await this.#leader();
-      for (const member of [...this.#cluster.members.filter((one) => one !== leader), leader]) {
-        await this.#shell(`etcdctl member ok-to-stop ${member.config.name} --wait 5m`);
-        await member.stop("SIGTERM");
-        member.start([], program);
-        await this.#shell("until etcdctl endpoint health; do sleep 1; done");
-      }
-      console.log(await this.#shell("etcdctl status"));
-      // The leader key would expire in this time if Patroni could no longer renew it.
-      for (const endMs = performance.now() + 1500 * TIMERS.ttl; performance.now() < endMs; ) {
-        assert.ok(await first.isPrimary(), "pg1 was demoted");
-        await this.#writeAndRead();
-        await sleep(500);
-      }
-      assert.equal(await first.timeline(), before);
+    const leader = await this.#leader();
+    for (const member of [...this.#cluster.members.filter((one) => one !== leader), leader]) {
+      await this.#shell(`etcdctl member ok-to-stop ${member.config.name} --wait 5m`);
+      await member.stop("SIGTERM");
+      member.start([], program);
+      await this.#shell("until etcdctl endpoint health; do sleep 1; done");
     }
+    console.log(await this.#shell("etcdctl status"));
+    // The leader key would expire in this time if Patroni could no longer renew it.
+    for (const endMs = performance.now() + 1500 * TIMERS.ttl; performance.now() < endMs; ) {
+      assert.ok(await first.isPrimary(), "pg1 was demoted");
+      await this.#writeAndRead();
+      await sleep(500);
+    }
+    assert.equal(await first.timeline(), before);
   }
 
   async end(): Promise<void> {
@@ -233,10 +247,7 @@ async function until(what: string, holds: () => Promise<boolean>): Promise<void>
 
 const scenario = await Scenario.begin();
 try {
-  const steps = isMigration
-    ? (["bootstrap", "outOfSpace", "migrateAndGoBack"] as const)
-    : (["bootstrap", "switchover", "failover", "leaderFailure", "restore"] as const);
-  for (const step of steps) {
+  for (const step of STEPS[variant]) {
     console.log(step);
     await scenario[step]();
   }

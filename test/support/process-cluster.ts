@@ -16,6 +16,7 @@ import type {
   HashKVResponse,
   StatusResponse,
 } from "../../src/wire/generated/messages/rpc-maintenance.ts";
+import { Cgroup, type ResourceLimits } from "./cgroups.ts";
 import {
   BARE_ENVIRONMENT,
   identityFlags,
@@ -69,6 +70,8 @@ interface ClusterOptions {
   readonly peerLinks?: "partitionable" | "direct" | { readonly rttMs: number };
   /** Keeps etcd's heartbeat interval and election timeout, instead of longer ones. */
   readonly hasDefaultTimeouts?: boolean;
+  /** Applies to each member, through its `launcher`. Needs root. */
+  readonly limits?: ResourceLimits | undefined;
   /** The cluster token, which together with the peer URLs determines the IDs. */
   readonly token?: string;
   /** Returns the ports of the member at `index`. Default: free ports. */
@@ -96,6 +99,7 @@ export class ProcessCluster {
   #members: readonly ClusterMember[] = [];
   /** Includes removed members, which `close` must also stop. */
   readonly #created: ClusterMember[] = [];
+  readonly #cgroups: Cgroup[] = [];
 
   /** Prepares a cluster without starting it. `programs` lists each member's etcd binary. */
   static async create(
@@ -297,6 +301,7 @@ export class ProcessCluster {
 
   async close(): Promise<void> {
     await Promise.all(this.#created.map((member) => member.close()));
+    for (const cgroup of this.#cgroups) cgroup.remove();
   }
 
   async #createMember(program: string): Promise<ClusterMember> {
@@ -326,6 +331,9 @@ export class ProcessCluster {
     ];
     const member = new ClusterMember(config, clusterFlags, tls, await openRelay(config, peerLinks));
     this.#created.push(member);
+    const cgroup = new Cgroup(this.#options.limits ?? {});
+    this.#cgroups.push(cgroup);
+    member.launcher = cgroup.launcher;
     return member;
   }
 

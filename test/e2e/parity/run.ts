@@ -21,7 +21,6 @@ import {
   slowDisk,
 } from "../../support/host-faults.ts";
 import { largeFixture, ROOT_LOGIN } from "../../support/large-fixture.ts";
-import { MemoryCgroup } from "../../support/memory-cgroups.ts";
 import { CertificateAuthority } from "../../support/net/authority.ts";
 import { CLIENT_NAME, type ClusterMember, ProcessCluster } from "../../support/process-cluster.ts";
 import { WatchLoad } from "../../support/watch-load.ts";
@@ -92,6 +91,7 @@ export async function runSchedule(options: RunOptions): Promise<Outcome> {
   const cluster = await ProcessCluster.create(directory, programs, {
     tls,
     hasDefaultTimeouts: true,
+    limits: { memoryBytes: schedule.memoryLimitBytes, millicores: schedule.millicores },
     peerLinks: rttMs === 0 ? "direct" : { rttMs },
     flags: [
       ...(hasShortLog ? ["--snapshot-count=60", "--snapshot-catchup-entries=30"] : []),
@@ -131,7 +131,7 @@ class Run {
   readonly #groupIds = MEMBERS.map(newGroupId);
   /** Faults and clients, which must end before the members can be killed. */
   readonly #active: { end(): Promise<unknown> }[] = [];
-  /** Releases the members' disks and cgroups. */
+  /** Releases the members' disks. */
   readonly #releases: (() => unknown)[] = [];
   #compactRevision = 0;
   #watches: WatchLoad | undefined;
@@ -143,7 +143,7 @@ class Run {
   }
 
   async start(): Promise<void> {
-    const { memoryLimitBytes, episodes } = this.#options.schedule;
+    const { episodes } = this.#options.schedule;
     const faults = episodes.flatMap((episode) => episode.faults);
     const { members } = this.#cluster;
     for (const [at, member] of members.entries()) {
@@ -152,11 +152,8 @@ class Run {
         this.#releases.push(() => disk.end());
       }
       this.#releases.push(() => rmSync(member.config.dataDir, { recursive: true, force: true }));
-      member.launcher = ["setpriv", `--regid=${this.#groupIds[at]}`, "--clear-groups"];
-      if (memoryLimitBytes === undefined) continue;
-      const cgroup = new MemoryCgroup(memoryLimitBytes);
-      this.#releases.push(() => cgroup.remove());
-      member.launcher = [...cgroup.launcher, ...member.launcher];
+      const setGroup = ["setpriv", `--regid=${this.#groupIds[at]}`, "--clear-groups"];
+      member.launcher = [...member.launcher, ...setGroup];
     }
     const { largeScale } = this.#options;
     if (largeScale === undefined) for (const member of members) member.start();

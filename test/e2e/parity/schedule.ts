@@ -24,6 +24,8 @@ export interface Schedule {
   readonly hasShortLog: boolean;
   readonly quotaBytes: number | undefined;
   readonly memoryLimitBytes: number | undefined;
+  /** Each member's CPU limit. */
+  readonly millicores?: number | undefined;
   /** The members that run Quorate in the mixed cluster. */
   readonly migrated: readonly number[];
   readonly episodes: readonly Episode[];
