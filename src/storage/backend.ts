@@ -516,6 +516,11 @@ export class Backend {
     this.#queue.defragmentation.start(done, pace, repacks);
   }
 
+  /** False while the disk is too full for `defragment` to repack. */
+  get canRepack(): boolean {
+    return !this.#queue.defragmentation.isDiskNearlyFull;
+  }
+
   get isDefragmenting(): boolean {
     return this.metrics.defragInflight.value > 0;
   }

@@ -48,6 +48,7 @@ class Fixture {
       },
     };
     const maintenance = new AutoMaintenance({
+      budget: { tryExtend: () => false },
       eventLog: { record() {} },
       clock: new SimClock(schedule),
       log: { ...silentLogger, info: record, warn: record },

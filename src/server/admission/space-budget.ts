@@ -28,6 +28,8 @@ const MIN_HISTORY_RATIO = 0.05;
  * @fixed It follows from the interval between log snapshots.
  */
 const PEAK_WAL_SEGMENTS = 7;
+/** An extended budget, as a multiple of the history at that time. */
+const EXTENSION_FACTOR = 1.25;
 
 export interface HistoryBudget {
   readonly kind: "quota" | "disk" | "file" | "memory";
@@ -57,19 +59,23 @@ export class SpaceBudget {
   /** True if the file's free pages do harm, because the WAL needs the space or etcd counts them. */
   mustShrink = false;
   readonly #deps: SpaceBudgetDeps;
-  #diskBudgetBytes = Number.POSITIVE_INFINITY;
+  readonly #segmentBytes: number;
+  /** The disk space that live data and the WAL leave. */
+  #usableDiskBytes = Number.POSITIVE_INFINITY;
   #fileBudgetBytes = Number.POSITIVE_INFINITY;
+  #extension: { readonly compactRevision: number; readonly bytes: number } | undefined;
 
   constructor(deps: SpaceBudgetDeps) {
     this.#deps = deps;
+    this.#segmentBytes = deps.options.walSegmentBytes ?? SEGMENT_BYTES;
   }
 
   /** Updates everything that depends on pages or on the disk. It makes two system calls. */
   measure(): void {
-    const { options, state, backend, wal, disk, dataDir, anyPeerCountsFile } = this.#deps;
+    const { state, backend, wal, disk, dataDir, anyPeerCountsFile } = this.#deps;
     const { historyBytes } = state.mvcc.spaceUsage;
     const { quotaBytes, countsFile } = state.quota;
-    const segmentBytes = options.walSegmentBytes ?? SEGMENT_BYTES;
+    const segmentBytes = this.#segmentBytes;
     const freeBytes = disk.freeBytes(dataDir.snapDirectory);
     const hasSeparateWal =
       Math.abs(disk.freeBytes(dataDir.walDirectory) - freeBytes) > segmentBytes;
@@ -78,11 +84,7 @@ export class SpaceBudget {
     // History that fills its pages poorly inflates this value, which tightens the budgets.
     const nonHistoryBytes = backend.sizeInUseBytes + backend.uncommittedBytes - historyBytes;
     const availableBytes = backend.sizeBytes + freeBytes - nonHistoryBytes;
-    // Discarding less than half a segment would not save a disk that something else is filling.
-    this.#diskBudgetBytes = Math.max(
-      segmentBytes / 2,
-      (availableBytes - backend.pinnedBytes - reservedBytes) / 4,
-    );
+    this.#usableDiskBytes = availableBytes - backend.pinnedBytes - reservedBytes;
 
     const isFileCounted = countsFile || anyPeerCountsFile();
     this.#fileBudgetBytes = isFileCounted
@@ -98,6 +100,18 @@ export class SpaceBudget {
     ) {
       this.overflow = "nearly full";
     } else this.overflow = "none";
+  }
+
+  /**
+   * Extends the quota and disk budgets beyond the current history, until the next compaction. A
+   * mass delete turns live data into history without needing much space, and compacting it would
+   * make a mistake irreversible. Returns false if the budgets have been extended already.
+   */
+  tryExtend(): boolean {
+    if (this.#extendedBytes > 0) return false;
+    const { compactRevision, spaceUsage } = this.#deps.state.mvcc;
+    this.#extension = { compactRevision, bytes: EXTENSION_FACTOR * spaceUsage.historyBytes };
+    return true;
   }
 
   get tightest(): HistoryBudget {
@@ -130,7 +144,20 @@ export class SpaceBudget {
 
   get #quotaBudgetBytes(): number {
     const { state } = this.#deps;
-    return this.#withMinimum(state.quota.quotaBytes - state.mvcc.spaceUsage.liveBytes);
+    const leftBytes = state.quota.quotaBytes - state.mvcc.spaceUsage.liveBytes;
+    return this.#withMinimum(Math.max(leftBytes, this.#extendedBytes));
+  }
+
+  get #diskBudgetBytes(): number {
+    const usableBytes = this.#usableDiskBytes;
+    const extendedBytes = Math.min(this.#extendedBytes, (3 * usableBytes) / 4);
+    // Discarding less than half a segment would not save a disk that something else is filling.
+    return Math.max(this.#segmentBytes / 2, usableBytes / 4, extendedBytes);
+  }
+
+  get #extendedBytes(): number {
+    const { compactRevision } = this.#deps.state.mvcc;
+    return this.#extension?.compactRevision === compactRevision ? this.#extension.bytes : 0;
   }
 
   get #memoryBudgetBytes(): number {

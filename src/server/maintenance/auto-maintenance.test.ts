@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { autoMaintenanceOptions } from "../../../test/simulation/member-options.ts";
+import { addStandby } from "../../../test/simulation/restoring.ts";
 import { TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { PeerError } from "../../io/peer-error.ts";
 import { encodePutRequest } from "../../wire/generated/messages/rpc-kv.ts";
@@ -128,4 +129,73 @@ test("observe mode only logs, and off mode does nothing", () => {
     assert.deepEqual(resultsOf(cluster), expected);
     assert.equal(cluster.member(1).mvcc.compactRevision, -1);
   }
+});
+
+for (const [budget, keyBytes, freeBytes] of [
+  ["disk", 10, 2.5 * QUOTA_BYTES],
+  ["quota", 2000, Infinity],
+] as const) {
+  test(`a mass delete that exceeds the ${budget} budget can be reverted until writes need the space`, () => {
+    const autoCompaction = { mode: "periodic", periodMs: 60 * MINUTE_MS } as const;
+    const cluster = start(3, { autoCompaction, walSegmentBytes: 32_000 });
+    const member = cluster.member(1);
+    for (const { machine } of cluster.nodes) machine.disk.availableBytes = freeBytes;
+    for (let at = 0; at < 85; at++)
+      cluster.put(member, `/k/${at}/`.padEnd(keyBytes), "v".repeat(10_000 - keyBytes));
+    cluster.delete(member, "/k/", "/k0");
+    const deletedAt = member.mvcc.currentRevision;
+    cluster.world.runFor(MINUTE_MS);
+    const beganMs = cluster.world.nowMs;
+    write(cluster, 0.05);
+    assert.ok(cluster.world.nowMs - beganMs < 250, "writes were delayed");
+    cluster.world.runFor(MINUTE_MS);
+    assert.ok(member.mvcc.compactRevision < deletedAt);
+    write(cluster, 0.2);
+    assert.ok(member.mvcc.compactRevision >= deletedAt);
+    assert.deepEqual(cluster.failures, []);
+  });
+}
+
+test("a standby's small disk does not cost the voters their history", () => {
+  const cluster = start(1, { walSegmentBytes: 32_000 });
+  addStandby(cluster, 2);
+  write(cluster, 0.3);
+  cluster.diskOf(2).availableBytes = 150_000;
+  cluster.world.runFor(MINUTE_MS);
+  assert.equal(cluster.member(1).mvcc.compactRevision, -1);
+});
+
+test("a repack that a full disk has prevented is done once there is space", () => {
+  const cluster = start(1);
+  const member = cluster.member(1);
+  cluster.diskOf(1).availableBytes = 200e6;
+  for (let at = 0; at < 1000; at++)
+    cluster.put(member, at % 3 ? `/k/${at}` : "hot", "v".repeat(850));
+  cluster.world.runFor(7 * MINUTE_MS);
+  const { sizeBytes } = member.backend;
+  cluster.diskOf(1).availableBytes = Infinity;
+  cluster.world.runFor(20 * MINUTE_MS);
+  assert.ok(member.backend.sizeBytes < 0.9 * sizeBytes, `${member.backend.sizeBytes}/${sizeBytes}`);
+});
+
+test("repacks that gain little become rare", () => {
+  const cluster = start(1);
+  const member = cluster.member(1);
+  write(cluster, 0.51, 240, 2100);
+  for (let at = 0; at < 600; at++) {
+    if (at === 300) member.maintenance.auto.events.length = 0;
+    cluster.put(member, `/k/${at % 240}`, "v".repeat(2100));
+    cluster.world.runFor(12_000);
+  }
+  const repacks = member.maintenance.auto.events.filter(({ reason }) => /fragmented/.test(reason));
+  assert.ok(repacks.length <= 3, `${repacks.length} in an hour`);
+});
+
+test("WAL segments that were obsolete before a restart are purged after it", () => {
+  const cluster = start(1, { walSegmentBytes: 32_000, snapshotCount: 20, maxWals: 0 });
+  write(cluster, 0.45);
+  cluster.restart(1, { maxWals: 5 });
+  cluster.world.runFor(MINUTE_MS);
+  const paths = [...cluster.diskOf(1).contentsOf("/data").keys()];
+  assert.equal(paths.filter((path) => path.endsWith(".wal")).length, 5);
 });

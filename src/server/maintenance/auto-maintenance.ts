@@ -38,6 +38,7 @@ import { RequestField } from "../../wire/internal-raft-request.ts";
 import { RpcFailure } from "../../wire/status.ts";
 import { type InternalWriter, proposeInternal } from "../admission/internal-write.ts";
 import type { SpaceAlarm } from "../admission/space-alarm.ts";
+import type { SpaceBudget } from "../admission/space-budget.ts";
 import type { AutoCompaction } from "../options.ts";
 import type { EventLog } from "../usage/event-log.ts";
 import type { Defragmenter } from "./defragmenter.ts";
@@ -61,8 +62,8 @@ const LOG_REPEAT_MS = 3600_000;
 const ROUTINE_TIMING = { peerTimeoutMs: 2000, minRetryMs: 30_000, maxRetryMs: 3600_000 };
 /** The same for the rules that writes may be waiting for. */
 const URGENT_TIMING = { peerTimeoutMs: 100, minRetryMs: 200, maxRetryMs: 2000 };
-/** A shrink that had no effect is retried early once the pages in use fall to this fraction. */
-const RESHRINK_RATIO = 0.9;
+/** A drop to this fraction of the pages in use ends the backoff of a defragmentation. */
+const PROGRESS_RATIO = 0.9;
 
 interface MaintenanceEvent {
   readonly unixMs: number;
@@ -86,6 +87,7 @@ interface AutoMaintenanceDeps {
   readonly defragmenter: Pick<Defragmenter, "run">;
   readonly eventLog: Pick<EventLog, "record">;
   readonly spaceAlarm: Pick<SpaceAlarm, "disarmObsolete">;
+  readonly budget: Pick<SpaceBudget, "tryExtend">;
   readonly needs: Pick<NeededHistory, "query">;
   readonly mode: AutoMaintenanceMode;
   /** etcd's retention flags; undefined if they are not set. */
@@ -202,10 +204,13 @@ export class AutoMaintenance {
       yield* this.#changed.until(() => evaluate() !== undefined);
       // `check` is called from the apply loop.
       yield* nextIteration(clock);
+      const progressBytes = PROGRESS_RATIO * backend.sizeInUseBytes;
       const result = yield* supervise(this.#deps, work, () => this.#runIfDue(rule, logged));
       if (result === undefined) continue;
       // A file cannot always shrink, for example while a snapshot pins its last pages.
-      if (result === "done" && (rule.action !== "defragment" || evaluate() === undefined)) {
+      const isStuck = rule.action === "defragment" && evaluate() !== undefined;
+      const wasFutile = rule.name === "repack" && backend.sizeInUseBytes > progressBytes;
+      if (result === "done" && !isStuck && !wasFutile) {
         retryMs = minRetryMs;
         // Under steady writes, these rules would otherwise run again at once, for little gain.
         if (rule.name === "expire" || rule.name === "repack")
@@ -213,7 +218,7 @@ export class AutoMaintenance {
       } else {
         // The backoff does not apply to pages that are freed meanwhile, which the WAL may need.
         const retryBelowBytes =
-          rule.name === "shrink" ? RESHRINK_RATIO * backend.sizeInUseBytes : 0;
+          rule.name === "shrink" ? PROGRESS_RATIO * backend.sizeInUseBytes : 0;
         yield* race([
           sleep(clock, retryMs),
           this.#changed.until(() => backend.sizeInUseBytes < retryBelowBytes),
@@ -265,7 +270,7 @@ export class AutoMaintenance {
 
   /** Returns "skipped" if another member or a client objects to the action, or has done it. */
   *#perform({ name }: Rule): Task<"done" | "skipped"> {
-    const { clock, state, defragmenter, spaceAlarm, policyInputs } = this.#deps;
+    const { clock, state, budget, defragmenter, spaceAlarm, policyInputs } = this.#deps;
     switch (name) {
       case "expire": {
         const needs = yield* this.#queryNeeds(ROUTINE_TIMING.peerTimeoutMs);
@@ -278,6 +283,10 @@ export class AutoMaintenance {
         const cut = yield* runJob(clock.jobs.internal, steps, label);
         const needs = yield* this.#queryNeeds(URGENT_TIMING.peerTimeoutMs);
         if (cut === undefined || state.mvcc.compactRevision !== compactRevision) return "skipped";
+        // A single revision can make up most of the history.
+        const isTooDeep = cut.freedBytes > state.mvcc.spaceUsage.historyBytes / 2;
+        const isNeeded = !needs.isComplete || needs.revision < cut.revision;
+        if (isTooDeep && isNeeded && budget.tryExtend()) return "skipped";
         return yield* this.#compact(revisionToEvict(cut, needs));
       }
       case "shrink":

@@ -32,6 +32,7 @@ test("a snapshot that arrives during a defragmentation is compacted before the r
     sizeInUseBytes: 0,
     uncommittedBytes: 0,
     replacementCount: 0,
+    canRepack: true,
     defragment(done: (error: null) => void): void {
       steps.push("shrink");
       clock.after(STEP_MS, () => done(null));

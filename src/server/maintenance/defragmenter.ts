@@ -35,7 +35,12 @@ interface DefragmenterDeps {
   readonly compaction: { readonly deletedBytes: number };
   readonly backend: Pick<
     Backend,
-    "appliedIndex" | "replacementCount" | "sizeInUseBytes" | "uncommittedBytes" | "defragment"
+    | "appliedIndex"
+    | "replacementCount"
+    | "sizeInUseBytes"
+    | "uncommittedBytes"
+    | "canRepack"
+    | "defragment"
   >;
   readonly quota: { readonly quotaBytes: number };
   readonly compactor: Pick<Compactor, "expedite">;
@@ -118,8 +123,9 @@ export class Defragmenter {
       const isNearQuota = usedBytes >= FILE_WATERMARK * quota.quotaBytes;
       // etcd's defragmentation always repacks, and its users rely on that to end a NOSPACE alarm.
       const repacks = requester === "repack" || (requester === "client" && isNearQuota);
-      if (repacks) this.#lastRepack = { replacementCount, deletedBytes: compaction.deletedBytes };
+      const { deletedBytes } = compaction;
       yield* waitFor<null>((resume) => backend.defragment(resume, pace, repacks));
+      if (repacks && backend.canRepack) this.#lastRepack = { replacementCount, deletedBytes };
       // Start over if a snapshot has replaced the database meanwhile. If the leader had not
       // finished its compaction, the new database contains the compacted revisions again.
       if (backend.replacementCount === replacementCount) return;

@@ -61,7 +61,10 @@ test("an eviction takes a third of the history, and never more than half", () =>
 
 test("an eviction spares clients if it can, and goes further only if nobody needs the history", () => {
   const choose = (revision: number, watched: number, isComplete = true): number =>
-    revisionToEvict({ minRevision: 20, revision: 50 }, { revision, watched, isComplete });
+    revisionToEvict(
+      { minRevision: 20, revision: 50, freedBytes: 1 },
+      { revision, watched, isComplete },
+    );
   assert.deepEqual(
     [choose(30, 40), choose(10, 40), choose(10, 10), choose(10, 90)],
     [30, 40, 50, 50],

@@ -47,6 +47,7 @@ export function createSnapshots(core: MemberCore, deps: SnapshotSubsystemDeps): 
   const checkpointer = new IndexCheckpointer({ ...core, startupReadBytes, diskHang });
   const catchUp = new WalCatchUp({
     ...core,
+    snapshotIndex,
     quotaBytes: core.state.quota.quotaBytes,
     hasEtcdPeer: () => peerStatus.hasEtcdPeer,
     runsEtcd: (id) => peerStatus.runsEtcd(id),

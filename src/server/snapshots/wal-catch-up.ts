@@ -75,6 +75,8 @@ interface WalCatchUpDeps {
   readonly wal: Wal;
   readonly backend: Pick<Backend, "sizeBytes">;
   readonly quotaBytes: number;
+  /** The snapshot record that the member has started from. */
+  readonly snapshotIndex: number;
   readonly hasEtcdPeer: () => boolean;
   readonly runsEtcd: (id: bigint) => boolean;
   /** Returns the `neededIndex` of each peer that has reported one recently. */
@@ -105,7 +107,7 @@ export class WalCatchUp implements CompactedLog {
   /** The number of snapshots sent to each follower since it last caught up. */
   readonly #snapshotCounts = new Map<bigint, number>();
   /** The newest snapshot record. The member itself does not need the WAL before it. */
-  #snapshotIndex = 0;
+  #snapshotIndex: number;
   #tickCount = 0;
   /** Entries up to this index are not sent, because reading them from the WAL has failed. */
   #unreadableIndex = 0;
@@ -114,6 +116,7 @@ export class WalCatchUp implements CompactedLog {
 
   constructor(deps: WalCatchUpDeps) {
     this.#deps = deps;
+    this.#snapshotIndex = deps.snapshotIndex;
     deps.raft.compactedLog = this;
   }
 

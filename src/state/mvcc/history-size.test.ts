@@ -34,10 +34,11 @@ test("a cut frees between half and all of the requested bytes, unless one revisi
         applied.finishCompaction();
       }
       const bytes = random.between(0, mvcc.spaceUsage.historyBytes / 2);
-      const { revision } = Job.runSync(findHistoryCut(mvcc, bytes))!;
+      const { revision, freedBytes } = Job.runSync(findHistoryCut(mvcc, bytes))!;
       const [before, freed, after] = [-1, 0, 1].map((offset) =>
         freedBy(applied, revision + offset),
       );
+      assert.equal(freedBytes, freed);
       assert.ok(freed! > 0 && (freed! <= bytes || before === 0), `seed ${seed}: too deep`);
       assert.ok(freed! >= bytes / 2 || after! > bytes, `seed ${seed}: too shallow`);
       assert.equal(mvcc.pins.count, 0);

@@ -21,6 +21,8 @@ export interface HistoryCut {
   readonly revision: number;
   /** The first revision known to free a quarter of the requested bytes, or else `revision`. */
   readonly minRevision: number;
+  /** What a compaction to `revision` frees. */
+  readonly freedBytes: number;
 }
 
 /**
@@ -36,9 +38,10 @@ export function* findHistoryCut(mvcc: Mvcc, bytes: number): Steps<HistoryCut | u
     let high = mvcc.currentRevision;
     let freedBytes = 0;
     let minRevision = high;
+    let bucketBytes = 0;
     do {
       const width = Math.max(1, Math.ceil((high - low) / HISTOGRAM_BUCKETS));
-      for (const bucketBytes of yield* measureHistory(mvcc, { low, high, width })) {
+      for (bucketBytes of yield* measureHistory(mvcc, { low, high, width })) {
         if (freedBytes + bucketBytes > bytes) break;
         freedBytes += bucketBytes;
         low = Math.min(high, low + width);
@@ -46,8 +49,8 @@ export function* findHistoryCut(mvcc: Mvcc, bytes: number): Steps<HistoryCut | u
       }
       high = Math.min(high, low + width);
     } while (high - low > 1 && freedBytes < bytes / 2);
-    const revision = freedBytes > 0 ? low : high;
-    return { revision, minRevision: Math.min(minRevision, revision) };
+    if (freedBytes === 0) return { revision: high, minRevision: high, freedBytes: bucketBytes };
+    return { revision: low, minRevision: Math.min(minRevision, low), freedBytes };
   } finally {
     mvcc.pins.remove(ALL_REVISIONS);
   }
