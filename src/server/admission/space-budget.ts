@@ -56,7 +56,10 @@ interface SpaceBudgetDeps {
 
 export class SpaceBudget {
   overflow: Overflow = "none";
-  /** True if the file's free pages do harm, because the WAL needs the space or etcd counts them. */
+  /**
+   * True if the file's free pages do harm: etcd counts them, or the disk has no space for the WAL
+   * and a second database. A snapshot includes them, and peers tend to have disks of the same size.
+   */
   mustShrink = false;
   readonly #deps: SpaceBudgetDeps;
   readonly #segmentBytes: number;
@@ -91,7 +94,8 @@ export class SpaceBudget {
       ? this.#withMinimum(GUARANTEED_QUOTA_RATIO * quotaBytes - nonHistoryBytes)
       : Number.POSITIVE_INFINITY;
     this.mustShrink =
-      freeBytes < reservedBytes || (isFileCounted && backend.sizeBytes > quotaBytes);
+      freeBytes < reservedBytes + backend.sizeBytes ||
+      (isFileCounted && backend.sizeBytes > quotaBytes);
 
     if (nonHistoryBytes > quotaBytes && availableBytes < 2 * segmentBytes) this.overflow = "full";
     else if (

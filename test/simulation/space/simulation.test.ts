@@ -5,6 +5,8 @@ import { SEED } from "../../support/seed.ts";
 import { type SpacePlan, simulateSpace } from "./simulation.ts";
 
 const SEED_COUNT = Number(process.env["SPACE_SEEDS"] ?? 2);
+/** These found WAL segments that were never purged, and a snapshot too large for a follower. */
+const KEPT_SEEDS = [225, 5000064];
 const PLAIN: SpacePlan = {
   size: 1,
   liveRatio: 0.1,
@@ -29,6 +31,6 @@ const REGRESSIONS: Record<string, Partial<SpacePlan>> = {
 for (const [name, plan] of Object.entries(REGRESSIONS)) {
   test(name, () => simulateSpace(1, { ...PLAIN, ...plan }));
 }
-for (let seed = SEED; seed < SEED + SEED_COUNT; seed++) {
+for (const seed of [...KEPT_SEEDS, ...Array.from({ length: SEED_COUNT }, (_, at) => SEED + at)]) {
   test(`seed ${seed}`, () => simulateSpace(seed));
 }
