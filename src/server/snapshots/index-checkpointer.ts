@@ -89,6 +89,8 @@ export class IndexCheckpointer {
   #writtenBytesAtCheckpoint: number;
   /** The ID of the latest checkpoint that this object wrote, or 0 if there is none. */
   #writtenId = 0;
+  /** The ID of the checkpoint that it replaced. */
+  #replacedId = 0;
   #isSaving = false;
   /** Set at shutdown, when encoding a checkpoint no longer has to yield after every few keys. */
   #isShuttingDown = false;
@@ -202,6 +204,9 @@ export class IndexCheckpointer {
   *#save(): Task {
     const { clock, disk, state, backend, dataDir } = this.#deps;
     assert(!this.#isSaving, "two index checkpoints are written concurrently");
+    // Checkpoints that cannot be removed must not pile up, so this second attempt may throw.
+    const replacedPath = checkpointPath(dataDir, this.#replacedId);
+    if (disk.exists(replacedPath)) disk.remove(replacedPath);
     const checkpoint = state.startIndexCheckpoint();
     if (checkpoint === undefined || !hasDiskSpace(disk, dataDir, state)) return;
     const { writtenBytes } = backend;
@@ -252,6 +257,7 @@ export class IndexCheckpointer {
     const previousId = backend.checkpointId;
     backend.setCheckpointId(id);
     this.#writtenId = id;
+    this.#replacedId = previousId;
     this.#writtenBytesAtCheckpoint = writtenBytes;
     state.mvcc.tombstoneJournal.checkpointRevision = revision;
     if (previousId === 0) return;
