@@ -6,7 +6,6 @@
 //   state "existing"   fetch the cluster ID and this member's ID from the current members
 //   state "new"        check that this member is not already bootstrapped, then run discovery
 
-import type { Socket } from "node:net";
 import { ParseError } from "../cli/go-text.ts";
 import type { EtcdConfig } from "../config/flags.ts";
 import { formatClusterUrls, parseClusterUrls, urlTexts } from "../config/urls.ts";
@@ -98,8 +97,7 @@ export async function prepareStart(
  * together query each other, and would otherwise all wait for those queries to time out.
  */
 function rejectPeerConnections(peerPort: PrepareDeps["peerPort"]): void {
-  const onSocket = (socket: Socket): void => void socket.destroy();
-  for (const listener of peerPort) listener.serve({ onSocket, onAcceptError() {} });
+  for (const listener of peerPort) listener.serve((socket) => socket.destroy());
 }
 
 /** @throws Error */

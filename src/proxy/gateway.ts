@@ -86,10 +86,7 @@ export class Gateway {
     const listener = new Listener({ path: null, host, port, acceptsPlain: true, acceptsTls: true });
     await listener.bind();
     this.#listener = listener;
-    listener.serve({
-      onSocket: (client) => this.#accept(client),
-      onAcceptError: (error) => this.#options.log.warn("failed to accept a connection", { error }),
-    });
+    listener.serve((client) => this.#accept(client));
     return parseAddress(listener.address).port;
   }
 

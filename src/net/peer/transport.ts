@@ -127,16 +127,13 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
   /** Returns the server, and starts accepting connections on the first call. */
   #ensureServer(): PeerServer {
     if (this.#server !== null) return this.#server;
-    const { clock, log, listeners } = this.#options;
+    const { clock, listeners } = this.#options;
     const server = new PeerServer(clock, this);
     this.#server = server;
     this.#tls?.serve((socket) => server.accept(socket));
     for (const listener of listeners) {
       const { acceptsTls } = listener.endpoint;
-      listener.serve({
-        onSocket: (socket) => this.#onSocket(socket, acceptsTls),
-        onAcceptError: (error) => log.warn("failed to accept a connection", { error }),
-      });
+      listener.serve((socket) => this.#onSocket(socket, acceptsTls));
     }
     this.#scheduleTick();
     return server;

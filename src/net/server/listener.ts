@@ -4,8 +4,17 @@
 // anything else. Clients that connect between the two steps wait until serving begins.
 
 import { unlinkSync } from "node:fs";
-import { createServer, isIPv4, type ListenOptions, type Server, type Socket } from "node:net";
+import {
+  connect,
+  createServer,
+  isIPv4,
+  type ListenOptions,
+  type Server,
+  type Socket,
+} from "node:net";
 import { systemErrorText } from "../../base/file-error.ts";
+import type { Clock } from "../../io/io.ts";
+import { sleep, type Task } from "../../io/task.ts";
 import { MAX_SOCKET_BACKLOG_BYTES } from "../http2/output-buffer.ts";
 import { MAX_WAITING_CONNECTIONS } from "../limits.ts";
 import { joinHostPort, lookupHost } from "../resolver.ts";
@@ -17,6 +26,7 @@ import { TCP_KEEPALIVE_DELAY_MS } from "../tcp.ts";
  * and each client that does not fit waits one second for its SYN to be retransmitted.
  */
 const MAX_ACCEPT_BACKLOG = 65_535;
+const PROBE_TIMEOUT_MS = 1000;
 
 interface BindOptions {
   /** Sets SO_REUSEPORT on TCP sockets. Ignored unless `SUPPORTS_REUSE_PORT`. */
@@ -50,20 +60,14 @@ export async function bindAll(
   return listeners;
 }
 
-export interface ListenerHooks {
-  onSocket(socket: Socket): void;
-  /**
-   * Called when accepting a connection fails, for instance for lack of file descriptors. The
-   * listener keeps accepting connections.
-   */
-  onAcceptError(error: Error): void;
-}
-
 export class Listener {
   readonly endpoint: ListenAddress;
   readonly #server: Server;
   readonly #waiting = new Set<Socket>();
-  #hooks: ListenerHooks | null = null;
+  #onSocket = (socket: Socket): void => this.#queueUntilServing(socket);
+  /** Whether a connection has been accepted since the last check. "failing" lasts until one is. */
+  #activity: "idle" | "accepting" | "failing" = "idle";
+  #probe: Socket | undefined;
 
   constructor(endpoint: ListenAddress) {
     this.endpoint = endpoint;
@@ -75,13 +79,13 @@ export class Listener {
         highWaterMark: MAX_SOCKET_BACKLOG_BYTES,
       },
       (socket) => {
-        if (this.#hooks === null) this.#queueUntilServing(socket);
-        else this.#hooks.onSocket(socket);
+        this.#activity = "accepting";
+        if (this.#isProbe(socket)) socket.destroy();
+        else this.#onSocket(socket);
       },
     );
-    this.#server.on("error", (error) => {
-      if (this.#server.listening) this.#hooks?.onAcceptError(error);
-    });
+    // `bind` and `checkAccepts` report the errors.
+    this.#server.on("error", () => {});
   }
 
   /** @throws Error (rejects) with Go's message if the address cannot be bound */
@@ -132,10 +136,52 @@ export class Listener {
     });
   }
 
-  serve(hooks: ListenerHooks): void {
-    this.#hooks = hooks;
-    for (const socket of this.#waiting) hooks.onSocket(socket);
+  serve(onSocket: (socket: Socket) => void): void {
+    this.#onSocket = onSocket;
+    for (const socket of this.#waiting) onSocket(socket);
     this.#waiting.clear();
+  }
+
+  /**
+   * Connects to this TCP listener, unless a client has done so since the last call. etcd exits if
+   * accept(2) fails, but libuv discards that error.
+   * @throws Error if the connection is refused, or is established but not accepted
+   */
+  *checkAccepts(clock: Pick<Clock, "after">): Task {
+    const bound = this.#server.address();
+    if (bound === null || typeof bound === "string") return;
+    if (this.#activity !== "accepting")
+      yield* this.#sendProbe(
+        clock,
+        WILDCARDS.has(bound.address) ? "127.0.0.1" : bound.address,
+        bound.port,
+      );
+    if (this.#activity === "failing")
+      throw new Error(`${this.address} is not accepting connections`);
+    this.#activity = "idle";
+  }
+
+  *#sendProbe(clock: Pick<Clock, "after">, host: string, port: number): Task {
+    const expectAccept = (): void => {
+      if (this.#activity === "idle") this.#activity = "failing";
+    };
+    // A timeout or any other error may come from a firewall that lets the real clients through.
+    this.#probe = connect(port, host, expectAccept).on("error", (error: NodeJS.ErrnoException) => {
+      if (error.code === "ECONNREFUSED") expectAccept();
+    });
+    try {
+      yield* sleep(clock, PROBE_TIMEOUT_MS);
+    } finally {
+      this.#probe.destroy();
+      this.#probe = undefined;
+    }
+  }
+
+  #isProbe(socket: Socket): boolean {
+    const probe = this.#probe;
+    if (probe === undefined || socket.remotePort !== probe.localPort) return false;
+    // A dual-stack socket reports an IPv4 address with a prefix.
+    return socket.remoteAddress?.replace("::ffff:", "") === probe.localAddress;
   }
 
   get waitingCount(): number {

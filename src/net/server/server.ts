@@ -213,11 +213,7 @@ export class ClientServer {
     this.#checkTls(listeners.map((listener) => listener.endpoint));
     for (const listener of listeners) {
       this.#listeners.push(listener);
-      listener.serve({
-        onSocket: (socket) => this.#onSocket(socket, listener.endpoint),
-        onAcceptError: (error) =>
-          this.#options.log.warn("failed to accept a connection", { error }),
-      });
+      listener.serve((socket) => this.#onSocket(socket, listener.endpoint));
     }
   }
 

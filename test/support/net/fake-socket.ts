@@ -2,11 +2,7 @@
 // when the server stops reading.
 
 import { Duplex } from "node:stream";
-import {
-  endpointsOf,
-  type Listener,
-  type ListenerHooks,
-} from "../../../src/net/server/listener.ts";
+import { endpointsOf, type Listener } from "../../../src/net/server/listener.ts";
 
 /** The server is considered paused after this many event-loop iterations without a read. */
 const MAX_IDLE_ITERATIONS = 50;
@@ -74,15 +70,15 @@ export class FakeClientSocket extends Duplex {
 
 /** A fake listener that hands fake sockets to a server. */
 export class FakeListener {
-  #hooks: ListenerHooks | undefined;
+  #onSocket: ((socket: Duplex) => void) | undefined;
   readonly listener: Listener;
 
   constructor(url: string) {
     this.listener = {
       endpoint: endpointsOf([url])[0],
       address: "door",
-      serve: (hooks: ListenerHooks) => {
-        this.#hooks = hooks;
+      serve: (onSocket: (socket: Duplex) => void) => {
+        this.#onSocket = onSocket;
       },
       close() {},
     } as unknown as Listener;
@@ -90,7 +86,7 @@ export class FakeListener {
 
   connect(): FakeClientSocket {
     const client = new FakeClientSocket();
-    this.#hooks!.onSocket(client as unknown as Parameters<ListenerHooks["onSocket"]>[0]);
+    this.#onSocket!(client);
     return client;
   }
 }
