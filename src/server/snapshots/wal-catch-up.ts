@@ -112,7 +112,7 @@ export class WalCatchUp implements CompactedLog {
   /** Entries up to this index are not sent, because reading them from the WAL has failed. */
   #unreadableIndex = 0;
   #isReadingTerms = false;
-  #isDiskLow = false;
+  #hasWarned = false;
 
   constructor(deps: WalCatchUpDeps) {
     this.#deps = deps;
@@ -260,6 +260,8 @@ export class WalCatchUp implements CompactedLog {
   onSnapshotRecorded(index: number): void {
     this.#snapshotIndex = Math.max(this.#snapshotIndex, index);
     this.#release();
+    // Recycling keeps the number of segments constant, and each restart can add some.
+    if (this.#isDiskLow) this.#purgeNow();
   }
 
   tick(): void {
@@ -268,15 +270,23 @@ export class WalCatchUp implements CompactedLog {
 
   /** Releases the WAL segments that neither this member nor a follower needs. */
   #release(): void {
-    const { wal, options, neededByPeers } = this.#deps;
+    const { wal, log, neededByPeers } = this.#deps;
     this.#checkFollowers();
     let index = this.#snapshotIndex;
     for (const needed of [this.neededIndex, ...neededByPeers()]) {
       if (needed > 0 && needed < index && this.#isWithinBudget(needed)) index = needed;
     }
-    const mustRelease = index < this.#snapshotIndex && this.#checkDiskIsLow();
+    const mustRelease = index < this.#snapshotIndex && this.#isDiskLow;
     wal.release(mustRelease ? this.#snapshotIndex : index);
-    if (mustRelease && options.maxWals > 0) wal.purge(options.maxWals);
+    if (mustRelease) this.#purgeNow();
+    if (mustRelease && !this.#hasWarned)
+      log.warn("not keeping the WAL for a lagging member, because disk space is low");
+    this.#hasWarned = mustRelease;
+  }
+
+  #purgeNow(): void {
+    const { wal, options } = this.#deps;
+    if (options.maxWals > 0) wal.purge(options.maxWals, /* isUrgent */ true);
   }
 
   /** Updates `neededIndex`, and forgets the followers that have caught up or were removed. */
@@ -304,24 +314,15 @@ export class WalCatchUp implements CompactedLog {
     }
   }
 
-  #checkDiskIsLow(): boolean {
-    const { disk, wal, backend, log } = this.#deps;
+  get #isDiskLow(): boolean {
+    const { disk, wal, backend } = this.#deps;
     const reserveBytes = Math.max(MIN_FREE_BYTES, MIN_FREE_DATABASE_RATIO * backend.sizeBytes);
-    let freeBytes = 0;
     try {
-      freeBytes = disk.freeBytes(wal.directory);
+      return disk.freeBytes(wal.directory) < reserveBytes;
     } catch {
       // Assume that the disk is full. The WAL reports its own errors.
+      return true;
     }
-    const isLow = freeBytes < reserveBytes;
-    if (isLow && !this.#isDiskLow) {
-      log.warn("not keeping the WAL for a lagging member, because disk space is low", {
-        "free-bytes": freeBytes,
-        "reserved-bytes": reserveBytes,
-      });
-    }
-    this.#isDiskLow = isLow;
-    return isLow;
   }
 
   // Reporting repeated snapshots

@@ -186,13 +186,13 @@ export class SegmentFiles {
   /**
    * Deletes the oldest segments that `release` has made obsolete, until `maxSegments` remain. Does
    * nothing if a segment was recycled since the last call, because a busy WAL will recycle the
-   * remaining segments too, unless there are too many of them. Returns the error if the oldest
-   * segment cannot be removed.
+   * remaining segments too, unless there are too many or the purge is urgent. Returns the error if
+   * the oldest segment cannot be removed.
    */
-  purge(maxSegments: number): Error | undefined {
+  purge(maxSegments: number, isUrgent: boolean): Error | undefined {
     this.#maxSegments = Math.max(1, maxSegments);
     const hasManyExcess = this.#segments.length > this.#maxSegments + MAX_EXCESS_SEGMENTS;
-    const isDue = !this.#hasRecycled || hasManyExcess;
+    const isDue = isUrgent || !this.#hasRecycled || hasManyExcess;
     this.#hasRecycled = false;
     return isDue ? this.#purge() : undefined;
   }

@@ -309,8 +309,8 @@ export class Wal {
   }
 
   /** Deletes the oldest segments that `release` has made obsolete, until `maxSegments` remain. */
-  purge(maxSegments: number): Error | undefined {
-    return this.#files.purge(maxSegments);
+  purge(maxSegments: number, isUrgent = false): Error | undefined {
+    return this.#files.purge(maxSegments, isUrgent);
   }
 
   /**

@@ -6,7 +6,7 @@ import { type SpacePlan, simulateSpace } from "./simulation.ts";
 
 const SEED_COUNT = Number(process.env["SPACE_SEEDS"] ?? 2);
 /** These found WAL segments that were never purged, and a snapshot too large for a follower. */
-const KEPT_SEEDS = [225, 5000064];
+const KEPT_SEEDS = [6000036, 5000064];
 const PLAIN: SpacePlan = {
   size: 1,
   liveRatio: 0.1,
