@@ -16,12 +16,10 @@ import { hasLimits, makeLimitsVariable } from "./limits/declarations.js";
 const require = createRequire(import.meta.url);
 const CACHE = fileURLToPath(new URL("../node_modules/.cache/typescript/", import.meta.url));
 const ROOT = fileURLToPath(new URL("..", import.meta.url));
-const probes = process.env.QUORATE_LIMIT_COVERAGE ? await import("./limits/probes.js") : undefined;
 /** Part of every cache key, so that editing a transformation invalidates the cache. */
 const SALT = createHash("sha1")
   .update(readFileSync(new URL(import.meta.url)))
   .update(readFileSync(new URL("limits/declarations.js", import.meta.url)))
-  .update(probes ? readFileSync(new URL("limits/probes.js", import.meta.url)) : "")
   .digest();
 
 export function resolve(specifier, context, nextResolve) {
@@ -47,8 +45,7 @@ function cachedTransform(path) {
   }
   const file = relative(ROOT, path);
   const text = source.toString();
-  let code = transform(hasLimits(file) ? makeLimitsVariable(text, file) : text, path);
-  if (probes && hasLimits(file)) code = probes.addProbes(code, file);
+  const code = transform(hasLimits(file) ? makeLimitsVariable(text, file) : text, path);
   try {
     mkdirSync(CACHE, { recursive: true });
     // Rename into place, because concurrent test processes must not read a partial entry.

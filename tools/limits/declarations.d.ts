@@ -13,9 +13,6 @@ export type Declaration = {
 /** Reports whether a file, given relative to the repository, is production code. */
 export function hasLimits(file: string): boolean;
 
-/** Reports whether a constant with this name can be a limit or be derived from one. */
-export function mayBeLimit(name: string): boolean;
-
 /**
  * Returns the limits and derived constants of a TypeScript module, in source order.
  * @throws SyntaxError if a `@fixed` or `@atLeast` tag gives no reason

@@ -41,7 +41,7 @@ export function hasLimits(file) {
   );
 }
 
-export function mayBeLimit(name) {
+function mayBeLimit(name) {
   return ![DURATION, SCALE, IDENTIFIER, ESTIMATE].some((pattern) => pattern.test(name));
 }
 

@@ -1,9 +1,11 @@
 import assert from "node:assert/strict";
+import { readdirSync, readFileSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
 import { test } from "node:test";
 import { BLOCK_BITS, BLOCK_MASK } from "../../src/state/mvcc/slot-blocks.ts";
 import { minimizeLimits, setLimits, withSmallLimits } from "../../test/support/limits.ts";
-import { findDeclarations } from "./declarations.js";
-import { findChecks } from "./probes.js";
+import { ROOT } from "../paths.ts";
+import { findDeclarations, hasLimits } from "./declarations.js";
 
 test("a constant is a limit unless its name, its value or a tag says otherwise", () => {
   const source = [
@@ -40,10 +42,21 @@ test("bisection finds the limits that a failure needs", async () => {
   assert.deepEqual(await minimizeLimits([..."abcdefg"], fails), ["b", "f"]);
 });
 
-test("a check is attributed to a limit through imports and local variables", () => {
-  const code = `import { MAX_KEYS } from "../b.ts";
-    function first() { for (let left = MAX_KEYS; left > 0; left--); }
-    function second(left) { return left > 0 && Math.min(left, STEP_KEYS); }`;
-  const ids = findChecks(code, "src/x/a.ts").flatMap((check) => check.ids);
-  assert.deepEqual(ids, ["src/b.ts:MAX_KEYS", "src/x/a.ts:STEP_KEYS"]);
+// The loader goes by names, so a rename can take a limit out of the tests. The list shows that.
+test("limits.txt lists the constants that the loader treats as limits", () => {
+  const files = ["packages/client/src", "src"].flatMap((folder) =>
+    readdirSync(join(ROOT, folder), { recursive: true }).map((name) => `${folder}/${name}`),
+  );
+  const lines = files.filter(hasLimits).flatMap((file) =>
+    findDeclarations(readFileSync(join(ROOT, file), "utf8"))
+      .filter(({ kind }) => kind !== "derived")
+      .map(({ name, kind }) => `${file}:${name}${kind === "fixed" ? " fixed" : ""}\n`),
+  );
+  const path = join(ROOT, "tools/limits/limits.txt");
+  const actual = lines.sort().join("");
+  if (process.env["REWRITE"] === "1") writeFileSync(path, actual);
+  assert.ok(
+    actual === readFileSync(path, "utf8"),
+    "the limits have changed; run `REWRITE=1 npm test -- tools/limits`, and review the diff",
+  );
 });
