@@ -36,7 +36,7 @@ const FIRST_SEED = Number(process.env["SIM_FROM"] ?? (IS_FULL ? SEED : 1));
 const PASSWORD = "secret";
 const WRITERS = 3;
 const ALL = { key: bytes("/"), rangeEnd: bytes("0") };
-/** These limits reject or drop requests, and here every request must succeed. */
+/** These limits reject or drop requests, so only `overload` shrinks them. */
 const REAL_LIMITS: LimitValues = {
   MAX_INCOMING_CONNECTIONS: undefined,
   QUEUED_BYTES_SOFT_LIMIT: undefined,
@@ -52,6 +52,7 @@ const REAL_LIMITS: LimitValues = {
   "forwarding.ts:MAX_QUEUED": undefined,
   "passwords.ts:MAX_QUEUED_JOBS": undefined,
 };
+const OVERLOAD_ERRORS = /too many requests|request timed out|proposal dropped/;
 /** Each of these steps waits for the real disk, so steps of a few bytes would take minutes. */
 const DISK_STEP_LIMITS: LimitValues = {
   "store.ts:TRUNCATE_STEP_BYTES": 4096,
@@ -68,6 +69,49 @@ for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++) {
   test(`all interfaces agree under small limits (SIM_FROM=${seed})`, { timeout: 120_000 }, (t) =>
     run(t, seed),
   );
+  test(`overload loses no acknowledged write (SIM_FROM=${seed})`, { timeout: 120_000 }, (t) =>
+    overload(t, seed),
+  );
+}
+
+/** Sends more concurrent requests than the queues hold. They may fail, but only as overloaded. */
+async function overload(t: TestContext, seed: number): Promise<void> {
+  const ids = [...setLimits({ seed }).keys()];
+  const only = ids.filter((id) => Object.keys(REAL_LIMITS).some((key) => id.endsWith(key)));
+  setLimits();
+  const errors: unknown[] = [];
+  setProgrammingErrorHandler((error) => errors.push(error));
+  const cluster = await startEtcd({ members: 3, flags: ["--bcrypt-cost=4"] });
+  const clients = cluster.endpoints.map((endpoint) => new Client({ endpoints: [endpoint] }));
+  t.after(async () => {
+    for (const client of clients) client.close();
+    await cluster.stop();
+    assert.deepEqual(errors, []);
+  });
+  const { id } = await clients[0]!.lease.leaseGrant({ ttl: 600 });
+
+  // No data structure is sized by these limits, so they can change while the members run.
+  setLimits({ seed, only });
+  const acknowledged: string[] = [];
+  const requests = Array.from({ length: 60 }, (_, at) => {
+    const { kv, lease, auth } = clients[at % clients.length]!;
+    const key = `/${at}`;
+    return [
+      kv.put({ key: bytes(key), value: new Uint8Array(2000) }).then(() => acknowledged.push(key)),
+      lease.leaseTimeToLive({ id }),
+      auth.userAdd({ name: key, password: PASSWORD }),
+    ];
+  });
+  const results = await Promise.allSettled(requests.flat());
+  setLimits();
+  const failures = results.flatMap((one) => (one.status === "rejected" ? one.reason.message : []));
+  t.diagnostic(`${failures.length} requests failed: ${[...new Set(failures)].join("; ")}`);
+  for (const message of failures) assert.match(message, OVERLOAD_ERRORS);
+  for (const { kv } of clients) {
+    await kv.put({ key: bytes("/after") });
+    const stored = contentsOf((await kv.range(ALL)).kvs);
+    for (const key of acknowledged) assert.ok(stored.has(key), `${key} is lost`);
+  }
 }
 
 async function run(t: TestContext, seed: number): Promise<void> {
