@@ -2,11 +2,10 @@
 
 import { execFileSync, spawn, spawnSync } from "node:child_process";
 import { once } from "node:events";
-import { appendFileSync, closeSync, mkdirSync, openSync, readFileSync } from "node:fs";
+import { appendFileSync, closeSync, existsSync, mkdirSync, openSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import type { Readable } from "node:stream";
 import { text } from "node:stream/consumers";
-import { SEED } from "../test/support/seed.ts";
 import { ROOT } from "./paths.ts";
 
 export interface Job {
@@ -19,7 +18,8 @@ export interface Job {
 
 interface JobResult {
   readonly name: string;
-  readonly passed: boolean;
+  readonly outcome: "passed" | "FAILED" | "NOT RUN";
+  readonly commit: string;
   readonly wallSeconds: number;
   readonly cpuSeconds: number;
 }
@@ -45,11 +45,45 @@ export class JobRunner {
   readonly #name: string;
   readonly #results: JobResult[] = [];
   readonly #startMs = performance.now();
+  readonly #commit = git("describe", "--always", "--dirty") ?? "unknown";
+  readonly #source = sourceId();
+  readonly #recordPath: string;
 
-  /** Logs are written to reports/`name`/JOB.log. */
+  /** Logs are written to reports/`name`/JOB.log, and every result is added to results.jsonl. */
   constructor(name: string) {
     this.#name = name;
     mkdirSync(join(ROOT, "reports", name), { recursive: true });
+    this.#recordPath = join(ROOT, "reports", name, "results.jsonl");
+  }
+
+  /** Builds bin/, and the release binaries that later jobs test, unless QUORATE_PROGRAMS is set. */
+  async buildPrograms(): Promise<void> {
+    await this.run({ name: "build", command: "npm run build" });
+    if (process.env["QUORATE_PROGRAMS"] !== undefined) return;
+    const folder = `dist/${this.#name}-programs`;
+    await this.run({ name: "build-release", command: `npm run release -- --programs ${folder}` });
+    process.env["QUORATE_PROGRAMS"] = join(ROOT, folder);
+  }
+
+  /**
+   * Adopts the job's last result for the current src/ and packages/, and returns false if there is
+   * none. A failure is adopted too, because a job that passes only on a retry has failed.
+   */
+  resume({ name }: Job): boolean {
+    if (this.#source === undefined || !existsSync(this.#recordPath)) return false;
+    const result = readFileSync(this.#recordPath, "utf8")
+      .trim()
+      .split("\n")
+      .map((line): JobResult & { source?: string } => JSON.parse(line))
+      .findLast((result) => result.name === name && result.source === this.#source);
+    if (result !== undefined) this.#results.push(result);
+    return result !== undefined;
+  }
+
+  /** Reports a job that cannot run on this host. */
+  skip({ name }: Job, advice: string): void {
+    console.log(`${this.#elapsed()} skip  ${name}: ${advice}`);
+    this.#results.push({ name, outcome: "NOT RUN", commit: "", wallSeconds: 0, cpuSeconds: 0 });
   }
 
   /** Runs a job and prints its result. A failed job does not reject, so that later jobs run. */
@@ -74,7 +108,11 @@ export class JobRunner {
       .reduce((sum, seconds) => sum + seconds, 0);
     const passed = code === 0;
     const wallSeconds = (performance.now() - startMs) / 1000;
-    this.#results.push({ name, passed, wallSeconds, cpuSeconds });
+    const outcome = passed ? "passed" : "FAILED";
+    const result: JobResult = { name, outcome, commit: this.#commit, wallSeconds, cpuSeconds };
+    this.#results.push(result);
+    const record = { ...result, source: this.#source, seed: process.env["QUORATE_TEST_SEED"] };
+    appendFileSync(this.#recordPath, `${JSON.stringify(record)}\n`);
     console.log(`${this.#elapsed()} ${passed ? "pass " : "FAIL "} ${name}: ${logPath}`);
     if (passed) return;
     const lines = readFileSync(join(ROOT, logPath), "utf8").split("\n");
@@ -83,20 +121,33 @@ export class JobRunner {
 
   /** Publishes a table of all results, and sets the exit code if a job failed. */
   finish(): void {
-    const rows = this.#results.map(({ name, passed, wallSeconds, cpuSeconds }) => [
+    const rows = this.#results.map(({ name, outcome, commit, wallSeconds, cpuSeconds }) => [
       name,
-      passed ? "passed" : "FAILED",
+      outcome,
+      commit,
       wallSeconds.toFixed(0),
       cpuSeconds.toFixed(0),
     ]);
-    publishTable(["Job", "Result", "Wall time (s)", "CPU time (s)"], rows);
-    console.log(`${this.#elapsed()} done, QUORATE_TEST_SEED=${SEED}`);
-    if (this.#results.some(({ passed }) => !passed)) process.exitCode = 1;
+    publishTable(["Job", "Result", "Commit", "Wall time (s)", "CPU time (s)"], rows);
+    console.log(`${this.#elapsed()} done`);
+    if (this.#results.some(({ outcome }) => outcome === "FAILED")) process.exitCode = 1;
   }
 
   #elapsed(): string {
     return `[${((performance.now() - this.#startMs) / 1000).toFixed(0).padStart(4)} s]`;
   }
+}
+
+/** Returns the output, or undefined after an error, as in a copy without Git history. */
+function git(...args: string[]): string | undefined {
+  const { status, stdout } = spawnSync("git", args, { cwd: ROOT, encoding: "utf8" });
+  return status === 0 ? stdout.trim() : undefined;
+}
+
+/** Identifies the content of src/ and packages/. Undefined if they have uncommitted changes. */
+function sourceId(): string | undefined {
+  if (git("status", "--porcelain", "src", "packages") !== "") return undefined;
+  return git("rev-parse", "HEAD:src", "HEAD:packages")?.replace("\n", " ");
 }
 
 /** Returns the Debian packages that the jobs need and whose executables are not in PATH. */

@@ -3,9 +3,13 @@
 //     npm run nightly                     all jobs, one after another
 //     npm run nightly -- NAME...          only these jobs
 //     npm run nightly -- --parallel 3     three jobs at a time; timing checks may then fail
+//     npm run nightly -- --resume         only those with no result for this src/ and packages/
 //     npm run nightly -- --install        first installs missing Debian packages
 //     npm run nightly -- --list [--json]  prints the jobs
+//
+// The jobs test the release binaries, with a fresh seed unless QUORATE_TEST_SEED is set.
 
+import { randomInt } from "node:crypto";
 import { parseArgs } from "node:util";
 import {
   installPackages,
@@ -17,11 +21,9 @@ import {
 } from "./jobs.ts";
 
 const LONG_TIMEOUT = "QUORATE_TEST_MINUTES=60";
-const FULL = `QUORATE_TEST_FULL=1 ${LONG_TIMEOUT}`;
+const FULL_TEST = `QUORATE_TEST_FULL=1 ${LONG_TIMEOUT} ${WITH_EMBEDDED_NODE} npm test --`;
 const RUN = "node --import ./tools/register.js";
 const E2E = "npm run test:e2e --";
-const PROGRAMS = "dist/nightly-programs";
-const RELEASE_E2E = `QUORATE_PROGRAMS=$PWD/${PROGRAMS} ${E2E}`;
 const CHROMIUM = { chromium: "chromium" };
 const FAULT_TOOLS = { curl: "curl", nft: "nftables", strace: "strace" };
 const IPROUTE = { ip: "iproute2" };
@@ -30,18 +32,18 @@ const IPROUTE = { ip: "iproute2" };
 const JOBS: readonly Job[] = [
   {
     name: "parity",
-    command: `${RELEASE_E2E} parity --seeds 20`,
+    command: `${E2E} parity --seeds 20`,
     needs: FAULT_TOOLS,
   },
   {
     name: "parity-large",
-    command: `${RELEASE_E2E} parity --large 1 --seeds 3`,
+    command: `${E2E} parity --large 1 --seeds 3`,
     needs: FAULT_TOOLS,
   },
   { name: "large", command: `${E2E} large`, needs: { openssl: "openssl" } },
-  { name: "compat-full", command: `${FULL} npm test -- --tier compat` },
-  { name: "etcd-tests", command: `${RELEASE_E2E} etcd-tests`, needs: IPROUTE },
-  { name: "etcd-robustness", command: `${RELEASE_E2E} robustness`, needs: IPROUTE },
+  { name: "compat-full", command: `${FULL_TEST} --tier compat` },
+  { name: "etcd-tests", command: `${E2E} etcd-tests`, needs: IPROUTE },
+  { name: "etcd-robustness", command: `${E2E} robustness`, needs: IPROUTE },
   {
     name: "monitoring",
     command: `${E2E} monitoring`,
@@ -57,10 +59,10 @@ const JOBS: readonly Job[] = [
   { name: "kubernetes", command: `${E2E} kubernetes` },
   {
     name: "etcd-tests-proxied",
-    command: `${RELEASE_E2E} etcd-tests TestCtlV3 proxied`,
+    command: `${E2E} etcd-tests TestCtlV3 proxied`,
     needs: IPROUTE,
   },
-  { name: "space", command: `${E2E} space` },
+  { name: "space", command: `${E2E} space && ${E2E} space-kubernetes` },
   { name: "flood", command: `${E2E} flood` },
   {
     name: "install",
@@ -91,29 +93,22 @@ const JOBS: readonly Job[] = [
       umoci: "umoci",
     },
   },
-  { name: "coverage", command: `${LONG_TIMEOUT} ${RUN} tools/coverage.ts` },
-  { name: "limit-coverage", command: `${LONG_TIMEOUT} ${RUN} tools/limit-coverage.ts` },
   {
-    name: "newest-node-full",
-    command: `${FULL} ${WITH_NEWEST_NODE} bash -c 'npm test && npm test -- --tier integration'`,
+    // This is also the test of the newest Node.js, so its processes run the source build.
+    name: "coverage",
+    command:
+      `env -u QUORATE_PROGRAMS ${LONG_TIMEOUT} ${WITH_NEWEST_NODE} bash -c ` +
+      `'${RUN} tools/coverage.ts && npm test -- test/integration/{launcher,process}'`,
   },
-  { name: "embedded-node-full", command: `${FULL} ${WITH_EMBEDDED_NODE} npm test` },
+  { name: "integration-full", command: `${FULL_TEST} --tier integration` },
+  {
+    name: "unit-full",
+    command: `AUTO_JOIN_SEEDS=1000 DAMAGE_SEEDS=1000 SPACE_SEEDS=1000 ${FULL_TEST} --tier unit`,
+  },
   { name: "cpu-regression", command: `${WITH_EMBEDDED_NODE} ${RUN} bench/regression.ts` },
   { name: "fuzz", command: `${RUN} test/fuzz/run.ts --seconds 60` },
   { name: "simulator", command: "npm run sim && npm run sim -- --minutes 15 --quiet" },
   { name: "simulator-mutants", command: "npm run sim -- --mutants" },
-  {
-    name: "simulator-auto-join",
-    command: `AUTO_JOIN_SEEDS=1000 ${FULL} npm test -- test/simulation/auto-join`,
-  },
-  {
-    name: "simulator-damage",
-    command: `DAMAGE_SEEDS=1000 ${FULL} npm test -- test/simulation/damage`,
-  },
-  {
-    name: "simulator-space",
-    command: `SPACE_SEEDS=1000 ${FULL} npm test -- test/simulation/space`,
-  },
   { name: "auto-join", command: `${E2E} auto-join` },
   { name: "mixed-soak", command: `${E2E} mixed-soak 5 && ${E2E} mixed-soak 5 1 3.5.1` },
   { name: "outages", command: `${E2E} outages 10` },
@@ -126,7 +121,7 @@ const JOBS: readonly Job[] = [
     command: `${E2E} object-stores`,
     needs: { "age-keygen": "age", openssl: "openssl" },
   },
-  { name: "container", command: `${RELEASE_E2E} container` },
+  { name: "container", command: `${E2E} container` },
   {
     name: "arm64",
     command: `${E2E} arm64`,
@@ -159,6 +154,7 @@ const { values: options, positionals: names } = parseArgs({
     json: { type: "boolean" },
     list: { type: "boolean" },
     parallel: { type: "string", default: "1" },
+    resume: { type: "boolean" },
   },
 });
 
@@ -183,15 +179,13 @@ async function runJobs(): Promise<void> {
   if (missing.length > 0) fail(`missing Debian packages: ${missing.join(" ")}; pass --install`);
   const runner = new JobRunner("nightly");
   // Build up front, so that parallel jobs do not replace each other's binaries.
-  await runner.run({ name: "build", command: "npm run build" });
-  if (jobs.some(({ command }) => command.startsWith(RELEASE_E2E))) {
-    await runner.run({
-      name: "build-release",
-      command: `npm run release -- --programs ${PROGRAMS}`,
-    });
-  }
+  await runner.buildPrograms();
+  process.env["QUORATE_TEST_SEED"] ??= `${randomInt(1_000_000_000)}`;
+  console.log(`QUORATE_TEST_SEED=${process.env["QUORATE_TEST_SEED"]}`);
   const worker = async (): Promise<void> => {
-    for (let job = jobs.shift(); job !== undefined; job = jobs.shift()) await runner.run(job);
+    for (let job = jobs.shift(); job !== undefined; job = jobs.shift()) {
+      if (!options.resume || !runner.resume(job)) await runner.run(job);
+    }
   };
   await Promise.all(Array.from({ length: parallel }, worker));
   runner.finish();

@@ -49,6 +49,8 @@ const BATCHES = [
 const ISOLATE = /^\/\/ @isolate\b/m;
 /** A test file with this comment runs only with QUORATE_TEST_FULL=1, or if a path selects it. */
 const NIGHTLY = /^\/\/ @nightly\b/m;
+/** This comment moves a file that is next to its source from the unit to the integration tier. */
+const SLOW = /^\/\/ @slow\b/m;
 /** Editors and formatters write several times per save. */
 const WATCH_DEBOUNCE_MS = 100;
 
@@ -65,17 +67,21 @@ if (options.watch) watchTests();
 else await runTests(selectFiles());
 
 function tierOf(file: string): Tier {
-  if (file.startsWith("test/integration/")) return "integration";
-  return file.startsWith("test/compat/") ? "compat" : "unit";
+  if (file.startsWith("test/compat/")) return "compat";
+  return file.startsWith("test/integration/") || hasComment(file, SLOW) ? "integration" : "unit";
 }
 
 function hasComment(file: string, comment: RegExp): boolean {
   return comment.test(readFileSync(join(ROOT, file), "utf8"));
 }
 
+function listTestFiles(): string[] {
+  return SOURCE_FOLDERS.flatMap(listEntries).filter((path) => path.endsWith(".test.ts"));
+}
+
 /** Returns the test files to run, relative to the repository root. */
 function selectFiles(): string[] {
-  const all = SOURCE_FOLDERS.flatMap(listEntries).filter((path) => path.endsWith(".test.ts"));
+  const all = listTestFiles();
   if (paths.length === 0) {
     const tier = all.filter((file) => tierOf(file) === options.tier);
     return IS_FULL ? tier : tier.filter((file) => !hasComment(file, NIGHTLY));
@@ -105,8 +111,8 @@ function listEntries(folder: string): string[] {
 }
 
 async function runTests(files: string[]): Promise<void> {
-  // Only the integration and compatibility tiers start the binaries.
-  if (files.some((file) => tierOf(file) !== "unit")) await build();
+  // Only the tests in these folders start the binaries.
+  if (files.some((file) => /^test\/(integration|compat)\//.test(file))) await build();
   const pattern = options["test-name-pattern"];
   // The test processes inherit this process's `--import` flag.
   const events = run({
@@ -133,6 +139,7 @@ async function runTests(files: string[]): Promise<void> {
   events.compose(new spec()).compose(omitFilteredTests).pipe(process.stdout);
   process.once("exit", (code) => {
     if (files.length > 20) printSlowestFiles(secondsByFile);
+    if (paths.length === 0) printOmitted(files);
     if (code !== 0) console.log(`# To reproduce this run, set QUORATE_TEST_SEED=${SEED}`);
     if (pattern === undefined || hasRunTests) return;
     console.error(`no test name matches ${pattern}`);
@@ -147,8 +154,9 @@ async function runTests(files: string[]): Promise<void> {
 function toEntryPoints(files: readonly string[]): string[] {
   const directory = mkdtempSync(join(tmpdir(), "quorate-test-"));
   process.once("exit", () => rmSync(directory, { recursive: true }));
-  // A nightly file is slow enough to need a process, and a timeout, of its own.
-  const runsAlone = (file: string) => hasComment(file, ISOLATE) || hasComment(file, NIGHTLY);
+  // In a full run, a simulation is slow enough to need a process, and a timeout, of its own.
+  const runsAlone = (file: string) =>
+    hasComment(file, ISOLATE) || hasComment(file, NIGHTLY) || (IS_FULL && /simulation/.test(file));
   const batchOf = (file: string): number =>
     runsAlone(file) ? -1 : BATCHES.findIndex((pattern) => pattern.test(file));
   const batchByFile = new Map(files.map((file) => [file, batchOf(file)]));
@@ -173,6 +181,16 @@ async function* omitFilteredTests(chunks: AsyncIterable<unknown>): AsyncIterable
     const lines = `${chunk}`.split("\n");
     yield lines.filter((line) => !line.includes("# test name does not match pattern")).join("\n");
   }
+}
+
+function printOmitted(selected: readonly string[]): void {
+  const counts = new Map<string, number>();
+  for (const file of listTestFiles().filter((file) => !selected.includes(file))) {
+    const isNightly = !IS_FULL && hasComment(file, NIGHTLY);
+    const command = isNightly ? "npm run nightly" : `npm test -- --tier ${tierOf(file)}`;
+    counts.set(command, (counts.get(command) ?? 0) + 1);
+  }
+  for (const [command, count] of counts) console.log(`# Not run: ${count} files of \`${command}\``);
 }
 
 function printSlowestFiles(secondsByFile: Map<string, number>): void {

@@ -1,13 +1,4 @@
-// The seed for all tests that use fresh randomness, including every fast-check property.
+// The seed for all tests that use randomness, including every fast-check property.
 
-import { randomInt } from "node:crypto";
-
-/** The value of QUORATE_TEST_SEED, or a new seed, which is printed and passed to subprocesses. */
-export const SEED: number = Number(process.env["QUORATE_TEST_SEED"] ?? newSeed());
-
-function newSeed(): number {
-  const seed = randomInt(1_000_000_000);
-  process.env["QUORATE_TEST_SEED"] = `${seed}`;
-  console.error(`# QUORATE_TEST_SEED=${seed}`);
-  return seed;
-}
+/** Fixed by default, so that no run fails by chance. The nightly run sets a fresh one. */
+export const SEED: number = Number(process.env["QUORATE_TEST_SEED"] ?? 1);

@@ -2,6 +2,7 @@
 //
 // A long run prints its progress every hundred seeds, and continues after a failure.
 
+import { randomInt } from "node:crypto";
 import { availableParallelism } from "node:os";
 import { parseArgs } from "node:util";
 import { automationMutants } from "../mutants/automation-mutants.ts";
@@ -26,6 +27,8 @@ const USAGE = `Usage:
   npm run sim -- --mutants [--from 1] [--seeds 1000] [--only NAME]`;
 
 const DEFAULT_SEEDS = 40;
+/** These have found bugs, so they run with the default seeds. */
+const KEPT_SEEDS = [323795741, 323796210];
 /** The number of seeds between progress reports. */
 const SEEDS_PER_LINE = 100;
 
@@ -101,18 +104,17 @@ async function runSeed(seed: number): Promise<void> {
 async function runSeeds(): Promise<void> {
   const { minutes } = values;
   const hasBudget = minutes !== undefined;
-  const from = Number(
-    values.from ?? (hasBudget ? (await import("../../support/seed.ts")).SEED : 1),
-  );
+  const from = Number(values.from ?? (hasBudget ? randomInt(1_000_000_000) : 1));
   const count = Number(values.seeds ?? (hasBudget ? Infinity : DEFAULT_SEEDS));
   const jobs = Number(values.jobs ?? (hasBudget ? availableParallelism() : 1));
   const endMs = performance.now() + 60_000 * Number(minutes ?? Infinity);
   const stats = new RunStats();
   let next = from;
+  const kept = hasBudget || values.from !== undefined ? [] : [...KEPT_SEEDS];
   await runSeedsInWorkers({
     jobs,
     overrides: parseOverrides(),
-    nextSeed: () => (next < from + count && performance.now() < endMs ? next++ : undefined),
+    nextSeed: () => (next < from + count && performance.now() < endMs ? next++ : kept.pop()),
     onResult: (run) => {
       const isNew = stats.add(run);
       if (run.failure !== undefined) {
