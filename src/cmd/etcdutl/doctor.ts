@@ -28,7 +28,6 @@ import {
   type Inspection,
   inspect,
   lastAppliedIndex,
-  readV2Keys,
 } from "../../server/recovery/inspect/inspection.ts";
 import { lastResort, nextStep, planFor } from "../../server/recovery/judge/plan.ts";
 import { findBases } from "../../server/recovery/rebuild/rebuild.ts";
@@ -270,9 +269,8 @@ async function runChecks(
   );
   if (plan.action === "start") reportIntactLog(inspection, report);
   else report.corrupted(plan.path, plan.problem);
-  const v2Keys = isReplaced ? Job.runSync(readV2Keys(inspection)) : [];
-  if (v2Keys.length > 0) {
-    const { problem, advice } = new V2DataError(v2Keys);
+  if (isReplaced && inspection.v2Keys.length > 0) {
+    const { problem, advice } = new V2DataError(inspection.v2Keys);
     report.error(path, problem, advice);
   }
   reportOtherDamage(inspection.disk, inspection, report);

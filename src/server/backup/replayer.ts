@@ -195,18 +195,20 @@ export class Replayer {
 
 /**
  * Applies an entry outside a running member, including any compaction that it starts. If a commit
- * fails, the backend calls its `onFatal` and the task never ends.
+ * fails, the backend calls its `onFatal` and the task never ends. Returns true if the request fails.
  * @throws Error if the entry cannot be applied; the state is then unusable
  */
-export function* applyOffline(state: State, backend: Backend, entry: WalEntry): Task {
+export function* applyOffline(state: State, backend: Backend, entry: WalEntry): Task<boolean> {
   const commit = (): Task => waitFor((resume) => backend.commit(resume));
   const { index, term } = entry;
   /** Waits until the pages that the last step needed have been read from disk. */
   const waitForPages = () =>
     waitFor((resume) => backend.afterPrefetch(resume, /* isUrgent */ true));
+  let isRejected = false;
   if (entry.type === EntryType.Normal) {
     const outcome = apply(state, index, term, entry.data);
     while (outcome.continuation !== null && !applyNextPart(state, outcome)) yield* waitForPages();
+    isRejected = outcome.error !== null;
   } else {
     state.applyConfChange(index, term, confChangeOf(entry), () => NO_CONF_STATE);
   }
@@ -217,6 +219,7 @@ export function* applyOffline(state: State, backend: Backend, entry: WalEntry): 
     if (backend.isOverloaded) yield* commit();
   }
   if (backend.uncommittedBytes >= MAX_UNCOMMITTED_BYTES) yield* commit();
+  return isRejected;
 }
 
 /** Fetches a full backup, checks its SHA-256, and leaves the database at `path`. */

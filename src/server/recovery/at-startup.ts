@@ -11,8 +11,7 @@ import { markOnceReplaceable } from "../auto-join/damaged-member.ts";
 import { IdentityFile } from "../auto-join/identity-file.ts";
 import { checkV2Keys } from "../snapshots/v2-data.ts";
 import { type InPlaceDeps, rebuildInPlace, trimWal } from "./in-place.ts";
-import type { Inspection } from "./inspect/inspection.ts";
-import { inspect, readV2Keys } from "./inspect/inspection.ts";
+import { type Inspection, inspect } from "./inspect/inspection.ts";
 import { lastResort, nextStep, planFor } from "./judge/plan.ts";
 
 const UNLOCK_POLL_MS = 5;
@@ -78,7 +77,7 @@ function* repair(deps: StartupRepairDeps, failure: Error): Task<string | undefin
   if (plan.action === "replace" || plan.action === "recover") {
     return yield* rejoinOrGiveUp(deps, inspection, problem);
   }
-  checkV2Keys(yield* runInSlices(clock, readV2Keys(inspection)), deps);
+  checkV2Keys(inspection.v2Keys, deps);
   const dataDir = DataDir.open(disk, log, options);
   const repairDeps = { ...deps, ...io, dataDir };
   if (plan.action === "trim-wal") {

@@ -17,8 +17,7 @@
 import { countOf, listOf } from "../../base/english.ts";
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { silentLogger } from "../../base/log.ts";
-import type { File } from "../../io/io.ts";
-import { removeQuietly } from "../../io/io.ts";
+import { type File, removeQuietly } from "../../io/io.ts";
 import { finish, runInSlices, type Task } from "../../io/task.ts";
 import { Alarms } from "../../state/alarms.ts";
 import { encodeConfState, idText, type MemberRecord, Members } from "../../state/members.ts";
@@ -36,19 +35,16 @@ import { Records } from "../../storage/local-record-table.ts";
 import { LocalRecords } from "../../storage/local-records.ts";
 import {
   parseSnapName,
-  readV2Dump,
   snapshotDbFileName,
   writeSnapshot,
 } from "../../storage/snapshot/snapshots.ts";
 import type { V2Membership } from "../../storage/snapshot/v2-store.ts";
-import type { WalEntry } from "../../storage/wal/record.ts";
 import { replaceWal } from "../../storage/wal/replace.ts";
-import { reachFrom, readEntries } from "../../storage/wal/scan.ts";
+import { reachFrom } from "../../storage/wal/scan.ts";
 import { encodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
 import { ConfChangeType, EntryType } from "../../wire/generated/messages/raft.ts";
 import { type AlarmMember, AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { displayName } from "../../wire/health-report.ts";
-import { decodeLegacyRequest } from "../../wire/legacy-request.ts";
 import { EvictedData } from "../auto-join/evicted-data.ts";
 import { catchError } from "../backup/backup-store.ts";
 import { NO_CONF_STATE } from "../backup/replayer.ts";
@@ -57,16 +53,14 @@ import { clusterIdOf, memberIdOf } from "../cluster/identity.ts";
 import { recordForcedIncarnation } from "../cluster/incarnation.ts";
 import { confChangeOf } from "../conf-change.ts";
 import { membersFromWal } from "../snapshots/logged-members.ts";
-import { findV2Keys, V2DataError } from "../snapshots/v2-data.ts";
+import { V2DataError } from "../snapshots/v2-data.ts";
 import { unlessDamaged } from "./inspect/damaged-reads.ts";
-import { type Inspection, inspect, inspectSources } from "./inspect/inspection.ts";
-import { scanPages } from "./inspect/page-scan.ts";
-import type { Plan } from "./judge/plan.ts";
-import { isForeign, planFor } from "./judge/plan.ts";
-import { CONFIRMED, unknownIf, weakest } from "./judge/verdict.ts";
+import { type Inspection, inspect } from "./inspect/inspection.ts";
+import { isForeign, type Plan, planFor } from "./judge/plan.ts";
+import { CONFIRMED, unknownIf } from "./judge/verdict.ts";
 import { copyMemberData, memberDataBytes, oldDataPath, partialCopyPath } from "./old-data.ts";
 import { rebuild } from "./rebuild/rebuild.ts";
-import { otherHistoryError, salvage } from "./rebuild/salvage.ts";
+import { otherHistoryError } from "./rebuild/salvage.ts";
 import { commit, currentRevision, type RebuildDeps, withBackend } from "./rebuild/scratch.ts";
 import { type RecoveryReport, reportOn } from "./report.ts";
 
@@ -121,8 +115,6 @@ interface Outcome {
 
 interface Findings extends Pick<RecoveryPlan, "diagnosis" | "report" | "isRepeat"> {
   readonly inspection: Inspection;
-  /** The membership changes and v2 requests after the newest snapshot. */
-  readonly entries: readonly WalEntry[];
 }
 
 export class Recovery {
@@ -154,7 +146,7 @@ export class Recovery {
     onProgress?.(0, 0, "verifying the files");
     const inspection = yield* runInSlices(
       clock,
-      inspect(disk, this.#options, this.#recordsBeforeRecovery()),
+      inspect(disk, this.#options, { records: this.#recordsBeforeRecovery() }),
     );
     const diagnosis = planFor(inspection);
     const { wal, database, members } = inspection;
@@ -178,18 +170,15 @@ export class Recovery {
     // The only reason to recover etcd's only voter is that it does not work.
     const isUnverifiable = !database.commits[0]?.hasChecksums && hasOneVoter(members);
     const isSuspect = !isRepeat && (diagnosis.action !== "start" || isUnverifiable);
-    const { entries, lastIndex } = this.#readMembershipEntries(inspection);
+    const lastIndex = lastUsableIndex(inspection);
     const path = this.#scratchPath;
     const snapshotPath = isRepeat ? undefined : this.#copySnapshot();
     const mode = isSuspect ? "salvage" : "intact";
     const rebuilt = yield* rebuild(this.#deps, inspection, { path, lastIndex, mode, snapshotPath });
     // Saving the old data may need the disk space.
     if (snapshotPath !== undefined) disk.remove(snapshotPath);
-    const report = yield* reportOn(this.#deps, rebuilt, {
-      ...this.#options,
-      path,
-    });
-    const findings = { inspection, diagnosis, report, entries, isRepeat };
+    const report = yield* reportOn(this.#deps, rebuilt, { ...this.#options, path });
+    const findings = { inspection, diagnosis, report, isRepeat };
     this.#outcome = yield* withBackend(this.#deps, this.#scratchPath, (backend) =>
       this.#startNewCluster(backend, findings),
     );
@@ -213,24 +202,6 @@ export class Recovery {
         throw new Error(`another process has ${path} open; stop the member first`);
     }
     this.#isLocked = true;
-  }
-
-  /** The log ends before this member's uncommitted removal, because its ID could never return. */
-  #readMembershipEntries({ disk, wal, ids, committedIndex }: Inspection): {
-    entries: WalEntry[];
-    lastIndex: number;
-  } {
-    const entries: WalEntry[] = [];
-    const after = wal.snapshots.at(-1)?.index ?? 0;
-    for (const entry of readEntries(disk, wal, { after, last: wal.lastIndex })) {
-      const change = entry.type === EntryType.EntryNormal ? undefined : confChangeOf(entry);
-      const isOwnRemoval =
-        change?.type === ConfChangeType.ConfChangeRemoveNode && change.nodeId === ids?.memberId;
-      if (isOwnRemoval && entry.index > committedIndex)
-        return { entries, lastIndex: entry.index - 1 };
-      if (change !== undefined || decodeLegacyRequest(entry.data)) entries.push(entry);
-    }
-    return { entries, lastIndex: wal.lastIndex };
   }
 
   #copySnapshot(): string | undefined {
@@ -263,8 +234,8 @@ export class Recovery {
   /** Edits the salvaged database. */
   *#startNewCluster(backend: Backend, findings: Findings): Task<Outcome> {
     const { disk, clock } = this.#deps;
-    const { inspection, diagnosis, report, entries, isRepeat } = findings;
-    const { wal, ids, database, committedIndex } = inspection;
+    const { inspection, diagnosis, report, isRepeat } = findings;
+    const { wal, ids, database, entries, committedIndex } = inspection;
     const doubts: string[] = [];
     const members = this.#loadMembers(backend, findings, doubts);
     const oldMembers = members.all();
@@ -339,22 +310,15 @@ export class Recovery {
 
   /** Prefers the `.snap` file and the WAL to a database that is damaged, or that etcd wrote. */
   #loadMembers(backend: Backend, findings: Findings, doubts: string[]): Members {
-    const { disk } = this.#deps;
-    const { inspection, diagnosis, report, entries } = findings;
+    const { inspection, diagnosis, report } = findings;
+    const { v2Keys } = inspection;
     const members = new Members(backend, { maxLearners: Infinity, serverVersion: ETCD_VERSION });
     members.restore();
     if (inspection.database.commits[0]?.hasChecksums && report.verdict === "exact") return members;
     const snapDirectory = this.#paths.snap;
     const snapshot = inspection.wal.snapshots.at(-1) ?? { index: 0 };
-    const source = {
-      disk,
-      snapDirectory,
-      snapshot,
-      entries,
-      appliedIndex: Infinity,
-      maxLearners: Infinity,
-    };
-    const logged = unlessDamaged(() => membersFromWal(source));
+    const replay = { snapDirectory, snapshot, appliedIndex: report.index, maxLearners: Infinity };
+    const logged = unlessDamaged(() => membersFromWal({ ...inspection, ...replay }));
     if (logged !== undefined && reachFrom(inspection.wal, snapshot.index) >= report.index) {
       members.correct(members.findCorrections(logged));
     } else if (members.all().length === 0) {
@@ -362,11 +326,7 @@ export class Recovery {
         inspection.members.map((expected) => ({ id: expected.id, description: "", expected })),
       );
     }
-    const v2Keys = findV2Keys(
-      unlessDamaged(() => readV2Dump(disk, snapDirectory, snapshot.index)),
-      entries,
-    );
-    if (v2Keys.length > 0 && !inspection.database.commits[0]?.hasChecksums) {
+    if (v2Keys.length > 0) {
       if (diagnosis.action === "start") throw new V2DataError(v2Keys);
       doubts.push(
         `The v2 store is not recovered, so ${countOf(v2Keys.length, "v2 key")} will be lost.`,
@@ -422,7 +382,7 @@ export class Recovery {
       const totalBytes = disk.exists(plan.oldDataPath) ? 0 : memberDataBytes(disk, this.#options);
       checkDiskSpace(disk, snap, "the recovery", totalBytes, /* reserved */ 0);
       let copiedBytes = 0;
-      copyMemberData(inspection.disk, this.#options, plan.oldDataPath, (bytes) => {
+      yield* copyMemberData(inspection.disk, this.#options, plan.oldDataPath, (bytes) => {
         copiedBytes += bytes;
         onProgress?.(copiedBytes, totalBytes, "copying the old data");
       });
@@ -495,37 +455,30 @@ export function* recoverFile(
     readonly disablesAuth: boolean;
   },
 ): Task<RecoveryReport> {
-  const { disk, clock, onProgress } = deps;
-  const { inputPath, outputPath } = options;
+  const { disk, clock } = deps;
+  const { inputPath: file, outputPath } = options;
   const path = `${outputPath}.part`;
-  const sources = yield* runInSlices(
+  disk.remove(path);
+  // The file counts as the only one in a data directory.
+  const inspection = yield* runInSlices(
     clock,
-    inspectSources(disk, { database: inputPath, wal: `${path}.wal` }),
+    inspect(disk, { dataDir: path, walDir: undefined }, { file }),
   );
-  const { wal, database } = sources;
-  const file = sources.disk.open(inputPath, { mode: "read" });
   try {
-    const scan = yield* runInSlices(
-      clock,
-      scanPages(file, { isWellFormed: !database.corruption, wal, onProgress }),
-    );
-    const draft = yield* salvage(deps, sources, { path, lastIndex: 0, scan, donated: [] });
+    const { facts, ...rest } = yield* rebuild(deps, inspection, {
+      path,
+      lastIndex: 0,
+      mode: "salvage",
+    });
+    const [newest, previous] = inspection.database.commits;
     const isLast =
-      database.commits.length === 2 && database.commits[0]!.appliedIndex === draft.index;
-    const end = weakest(
-      draft.facts.end,
-      unknownIf(!isLast, "the file may have had a later commit"),
+      previous && newest?.appliedIndex === rest.index && facts.continuity === CONFIRMED;
+    const end = unknownIf(!isLast, "the file may have had later writes");
+    const report = yield* reportOn(
+      deps,
+      { ...rest, facts: { ...facts, end } },
+      { ...options, path },
     );
-    const facts = { ...draft.facts, end, backup: CONFIRMED };
-    const rebuilt = {
-      ...draft,
-      facts,
-      correctedKeys: [],
-      failures: [],
-      usesBackup: false,
-      hasCurrentPages: draft.index > 0,
-    };
-    const report = yield* reportOn(deps, rebuilt, { ...options, path });
     yield* withBackend(deps, path, function* (backend) {
       // A history with gaps must not be readable, and must not pass for a state of the old log.
       if (report.verdict !== "exact")
@@ -541,9 +494,19 @@ export function* recoverFile(
     });
     return report;
   } finally {
-    file.close();
     removeQuietly(disk, path);
   }
+}
+
+/** The log ends before this member's uncommitted removal, because its ID could never return. */
+function lastUsableIndex({ wal, ids, entries, committedIndex }: Inspection): number {
+  for (const entry of entries) {
+    if (entry.type === EntryType.EntryNormal || entry.index <= committedIndex) continue;
+    const { type, nodeId } = confChangeOf(entry);
+    if (type === ConfChangeType.ConfChangeRemoveNode && nodeId === ids?.memberId)
+      return entry.index - 1;
+  }
+  return wal.lastIndex;
 }
 
 function hasOneVoter(members: V2Membership["members"]): boolean {

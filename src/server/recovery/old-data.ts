@@ -2,12 +2,12 @@
 // `member/`. It includes the WAL even if the member has a --wal-dir.
 
 import { type Disk, fileSizeBytes, removeQuietly } from "../../io/io.ts";
+import type { Task } from "../../io/task.ts";
 import { type DataDirOptions, memberPaths } from "../../storage/data-dir.ts";
+import { copyFile } from "./rebuild/scratch.ts";
 
 /** Matches the name of a copy in the data directory. */
 export const OLD_DATA_NAME: RegExp = /^member\.before-recovery-\d+-\d+$/;
-
-const CHUNK_BYTES = 1024 * 1024;
 
 /** The name identifies the end of the log, so that a repeated recovery makes no second copy. */
 export function oldDataPath(options: DataDirOptions, term: number, lastIndex: number): string {
@@ -25,12 +25,12 @@ export function memberDataBytes(disk: Disk, options: DataDirOptions): number {
 }
 
 /** Creates `target` atomically and durably, unless it exists. @throws an I/O error */
-export function copyMemberData(
+export function* copyMemberData(
   disk: Disk,
   options: DataDirOptions,
   target: string,
   onCopied: (bytes: number) => void,
-): void {
+): Task {
   const temporary = partialCopyPath(options);
   const directories = [temporary, `${temporary}/snap`, `${temporary}/wal`];
   try {
@@ -38,7 +38,7 @@ export function copyMemberData(
     if (!disk.exists(target)) {
       for (const directory of directories) disk.makeDirectory(directory);
       for (const { path, name } of listFiles(disk, options)) {
-        copyFile(disk, path, `${temporary}/${name}`, onCopied);
+        yield* copyFile(disk, path, `${temporary}/${name}`, { onCopied });
       }
       for (const directory of directories) disk.syncDirectory(directory);
       disk.rename(temporary, target);
@@ -59,28 +59,4 @@ function listFiles(disk: Disk, options: DataDirOptions): { path: string; name: s
     ...disk.list(snap).map((name) => ({ path: `${snap}/${name}`, name: `snap/${name}` })),
     ...segments.map((name) => ({ path: `${wal}/${name}`, name: `wal/${name}` })),
   ].filter(({ path, name }) => !name.startsWith("snap/db.tmp.recover") && !disk.isDirectory(path));
-}
-
-/** Leaves holes for zeros, because most of a small member's WAL segment is unused. */
-function copyFile(disk: Disk, from: string, to: string, onCopied: (bytes: number) => void): void {
-  const source = disk.open(from, { mode: "read" });
-  try {
-    const target = disk.open(to, { mode: "create" });
-    try {
-      const sizeBytes = source.sizeBytes();
-      const buffer = Buffer.alloc(Math.min(CHUNK_BYTES, sizeBytes));
-      const zeros = Buffer.alloc(buffer.length);
-      target.truncate(sizeBytes);
-      for (let at = 0; at < sizeBytes; at += CHUNK_BYTES) {
-        const chunk = buffer.subarray(0, source.read(buffer, at));
-        if (!chunk.equals(zeros.subarray(0, chunk.length))) target.writeBlocking(chunk, at);
-        onCopied(chunk.length);
-      }
-      target.syncBlocking();
-    } finally {
-      target.close();
-    }
-  } finally {
-    source.close();
-  }
 }

@@ -11,6 +11,10 @@ import type { SimFile } from "../../../test/simulation/sim-disk.ts";
 import { TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { InvariantError } from "../../base/assert.ts";
 import { reportText } from "../../cmd/etcdutl/recovery-report.ts";
+import { encodeAuthUserGrantRoleRequest } from "../../wire/generated/messages/rpc-auth.ts";
+import { encodePutRequest } from "../../wire/generated/messages/rpc-kv.ts";
+import { Paths } from "../../wire/generated/services.ts";
+import { RequestField } from "../../wire/internal-raft-request.ts";
 import { unlessDamaged } from "./inspect/damaged-reads.ts";
 
 const SMALL = { snapshotCount: 10, walSegmentBytes: 65_536 };
@@ -109,6 +113,69 @@ test("a restore without --wal-dir is not undone even if its database is destroye
   restoreMember(cluster.world, cluster.node(1).machine, backupOf(20), cluster.optionsOf(1));
   replaceFile(cluster, DATABASE, readFile(cluster.diskOf(1), DATABASE).slice(0, 8192));
   assert.match(await startupError(cluster), /a second WAL/);
+});
+
+test("a WAL that was left behind by a move to --wal-dir does not prevent a verified rebuild", async () => {
+  const cluster = TestCluster.started({ size: 1, options: { ...SMALL, walDir: "/wal" } });
+  write(cluster, "k", 15);
+  cluster.stop(1);
+  const disk = cluster.diskOf(1);
+  disk.makeDirectory("/data/member/wal");
+  for (const name of disk.list("/wal"))
+    replaceFile(cluster, `/data/member/wal/${name}`, readFile(disk, `/wal/${name}`));
+  replaceFile(cluster, DATABASE, readFile(disk, DATABASE).fill(0, 0, 8192));
+  assert.equal(await startupError(cluster), "");
+  assert.equal(cluster.read(cluster.member(1), "k/14"), valueFor("k/14"));
+});
+
+function replaceInDatabase(cluster: TestCluster, from: string, to: string): void {
+  const text = Buffer.from(readFile(cluster.diskOf(1), DATABASE)).toString("latin1");
+  assert.ok(text.includes(from));
+  replaceFile(cluster, DATABASE, Buffer.from(text.replaceAll(from, to), "latin1"));
+}
+
+test("users that fail their checksum do not authorize denied requests", async () => {
+  const cluster = new TestCluster({ size: 1, auth: true });
+  restoreMember(cluster.world, cluster.node(1).machine, backupOf(20), cluster.optionsOf(1));
+  const { admission, auth } = cluster.start(1);
+  assert.ok(cluster.awaitReady());
+  cluster.auth.setUp();
+  cluster.auth.mustCall("root", Paths.Maintenance.Defragment);
+  // Unlike Quorate, an etcd member proposes the requests that will be denied.
+  const ann = { ...auth.systemUser, username: "ann" };
+  for (const [field, request] of [
+    [RequestField.Put, encodePutRequest({ key: Buffer.from("secret") })],
+    [RequestField.AuthUserGrantRole, encodeAuthUserGrantRoleRequest({ user: "ann", role: "root" })],
+  ] as const) {
+    let error: unknown;
+    admission.writeInternal(
+      field,
+      request,
+      { settle: (outcome) => (error = outcome.error), fail() {} },
+      ann,
+    );
+    assert.ok(cluster.until(() => Boolean(error)));
+  }
+  cluster.kill(1);
+  replaceInDatabase(cluster, "authEnabled\x01", "authEnabled\0");
+  await runRecover(cluster, 1);
+  const member = cluster.start(1);
+  const { authStore } = member.state;
+  assert.deepEqual(
+    [authStore.isEnabled, authStore.isRoot("ann"), cluster.read(member, "secret")],
+    [true, false, undefined],
+  );
+});
+
+test("a recovery that has lost every index is not taken for half of a restore", async () => {
+  const cluster = TestCluster.started({ size: 1, options: SMALL });
+  write(cluster, "k", 15);
+  cluster.stop(1);
+  for (const path of segmentsOf(imageOf(cluster.diskOf(1)))) cluster.diskOf(1).remove(path);
+  replaceInDatabase(cluster, "consistent_index", "consistent_indey");
+  assert.equal((await runRecover(cluster, 1)).report.index, 0);
+  assert.equal(await startupError(cluster), "");
+  assert.equal(cluster.read(cluster.member(1), "k/14"), valueFor("k/14"));
 });
 
 test("a continuous backup that cannot be read does not count as agreeing", async () => {

@@ -7,7 +7,13 @@ import type { State } from "../../state/state.ts";
 import { CONFIRMED, type Fact, type Judgment, judge, unknownIf, weakest } from "./judge/verdict.ts";
 import type { KeyDoubt, RevisionRange } from "./rebuild/doubts.ts";
 import type { Rebuilt } from "./rebuild/rebuild.ts";
-import { commit, loadOffline, type RebuildDeps, withBackend } from "./rebuild/scratch.ts";
+import {
+  commit,
+  liveSlots,
+  loadOffline,
+  type RebuildDeps,
+  withBackend,
+} from "./rebuild/scratch.ts";
 
 /** Bounds the memory for the counts, because every key may have a prefix of its own. */
 const MAX_PREFIXES = 10_000;
@@ -49,21 +55,19 @@ export function reportOn(
     const state = yield* loadOffline(deps, backend);
     const { authStore } = state;
     if (disablesAuth) authStore.disable();
-    else if (authStore.isEnabled || rebuilt.needsAuth) {
-      if (!authStore.isRoot(ROOT)) {
-        throw new Error(
-          "authentication was enabled, but the root user is lost; pass --disable-auth, and keep " +
-            "clients away until you have created the users and enabled it again",
-        );
-      }
-      authStore.enable();
+    else if ((authStore.isEnabled || rebuilt.needsAuth) && !authStore.isRoot(ROOT)) {
+      throw new Error(
+        "authentication was enabled, but the root user is lost; pass --disable-auth, and keep " +
+          "clients away until you have created the users and enabled it again",
+      );
     }
     yield* commit(backend);
     return describe(rebuilt, state);
   });
 }
 
-function describe(rebuilt: Rebuilt, { mvcc, authStore }: State): RecoveryReport {
+function describe(rebuilt: Rebuilt, state: State): RecoveryReport {
+  const { mvcc, authStore } = state;
   const { facts, doubts, revision, hasCurrentPages } = rebuilt;
   const judgment = judge(facts);
   assert(
@@ -72,6 +76,7 @@ function describe(rebuilt: Rebuilt, { mvcc, authStore }: State): RecoveryReport 
     judgment.verdict,
   );
   if (judgment.verdict !== "inexact") doubts.clear();
+  else for (const key of doubts.unrecorded) doubts.addKeyIfNew(key, "stale");
   if (facts.history.status === "contradicted" || doubts.unlisted.size > 0)
     doubts.gaps.add(2, Infinity);
   const isEndOpen = weakest(facts.end, facts.backup) !== CONFIRMED;
@@ -87,11 +92,7 @@ function describe(rebuilt: Rebuilt, { mvcc, authStore }: State): RecoveryReport 
   if (isEndOpen) doubts.gaps.add(revision + 1, Infinity);
 
   const keyCounts = new Map<string, number>();
-  const slots = new Uint32Array(mvcc.index.countLive("\0", undefined));
-  for (const slot of slots.subarray(
-    0,
-    mvcc.index.collectLive("\0", undefined, slots, slots.length),
-  )) {
+  for (const slot of liveSlots(state, "\0")) {
     const [found] = PREFIX.exec(mvcc.index.keyOf(slot))!;
     const prefix = keyCounts.size < MAX_PREFIXES || keyCounts.has(found) ? found : "";
     keyCounts.set(prefix, (keyCounts.get(prefix) ?? 0) + 1);

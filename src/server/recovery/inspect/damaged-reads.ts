@@ -24,6 +24,15 @@ export function unlessDamaged<Result>(read: () => Result): Result | undefined {
   }
 }
 
+export function withFile<Result>(disk: Disk, path: string, read: (file: File) => Result): Result {
+  const file = disk.open(path, { mode: "read" });
+  try {
+    return read(file);
+  } finally {
+    file.close();
+  }
+}
+
 /**
  * Returns a disk whose read-only files have zeros in place of the blocks that repeatedly cannot be
  * read, as after ddrescue. It adds their offsets to `unreadable`, by path.

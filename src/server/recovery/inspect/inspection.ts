@@ -12,8 +12,7 @@ import { View } from "../../../storage/bolt/db.ts";
 import { type Meta, readValidMetas } from "../../../storage/bolt/meta.ts";
 import { hasChecksums } from "../../../storage/checksum.ts";
 import { type DataDirOptions, localRecordsOf, memberPaths } from "../../../storage/data-dir.ts";
-import type { LocalRecord } from "../../../storage/local-record-table.ts";
-import { ALL_RECORDS, Records } from "../../../storage/local-record-table.ts";
+import { ALL_RECORDS, type LocalRecord, Records } from "../../../storage/local-record-table.ts";
 import type { LocalRecords } from "../../../storage/local-records.ts";
 import { Bucket, MetaKey, readUint64, wasLastAppliedByQuorate } from "../../../storage/schema.ts";
 import {
@@ -39,9 +38,8 @@ import { EntryType } from "../../../wire/generated/messages/raft.ts";
 import { decodeLegacyRequest } from "../../../wire/legacy-request.ts";
 import { replayMembers, snapFileMembers } from "../../snapshots/logged-members.ts";
 import { findV2Keys } from "../../snapshots/v2-data.ts";
-import { skippingBadBlocks, unlessDamaged } from "./damaged-reads.ts";
-import { type PageEvidence, pageEvidence } from "./leaf-merge.ts";
-import { scanPages } from "./page-scan.ts";
+import { skippingBadBlocks, unlessDamaged, withFile } from "./damaged-reads.ts";
+import { type PageScan, scanPages } from "./page-scan.ts";
 
 /**
  * A larger file may have data, even if its meta pages lead to none.
@@ -64,8 +62,7 @@ export interface Commit {
   readonly membership: V2Membership | undefined;
 }
 
-/** What the files say about the data. A lone database file has an empty WAL. */
-export interface Sources {
+export interface Inspection {
   /** Reads the damaged files despite bad blocks. */
   readonly disk: Disk;
   /** From the WAL's metadata. */
@@ -85,9 +82,6 @@ export interface Sources {
     /** Computed from the newest commit's keys and values, if its tree is well-formed. */
     readonly checksum: number | undefined;
   };
-}
-
-export interface Inspection extends Sources {
   readonly options: DataDirOptions;
   readonly hasWal: boolean;
   /** True if the member has two directories, and one of them is empty. */
@@ -101,8 +95,12 @@ export interface Inspection extends Sources {
   readonly settledIndex: number;
   /** The best available membership at the end of the log. Names and URLs may be empty. */
   readonly members: V2Membership["members"];
+  /** The membership changes and v2 requests after the newest snapshot. */
+  readonly entries: readonly WalEntry[];
+  /** The keys of etcd's v2 store, which would be lost if the database were replaced. */
+  readonly v2Keys: readonly string[];
   /** Undefined if the database is usable. */
-  readonly pages: PageEvidence | undefined;
+  readonly pages: PageScan | undefined;
   readonly snapFileIndex: number;
   /** The last committed entry in the `*.wal.broken` files, which etcd leaves when it truncates. */
   readonly dropped: { readonly index: number; readonly term: number };
@@ -120,17 +118,7 @@ interface OwnRecords {
   readonly timeline: string | undefined;
 }
 
-/** Either file may be missing. @throws an I/O error */
-export function* inspectSources(
-  realDisk: Disk,
-  paths: { readonly database: string; readonly corrupted?: string; readonly wal: string },
-): Steps<Sources> {
-  const unreadable = new Map<string, Set<number>>();
-  const disk = skippingBadBlocks(realDisk, unreadable);
-  const { corrupted } = paths;
-  const isSetAside =
-    corrupted !== undefined && disk.exists(corrupted) && isBlank(disk, paths.database);
-  const path = isSetAside ? corrupted : paths.database;
+function* inspectDatabase(disk: Disk, path: string, unreadable: Map<string, Set<number>>) {
   const commits = readCommits(disk, path);
   const { problem, checksum } = commits[0] ? yield* verifyCommit(disk, commits[0]) : {};
   let corruption = problem;
@@ -138,42 +126,55 @@ export function* inspectSources(
     corruption = "both meta pages are corrupted (invalid database)";
   const [badOffset] = unreadable.get(path) ?? [];
   if (badOffset !== undefined) corruption = `${UNREADABLE} at offset ${badOffset}`;
-  const appliedIndex = lastAppliedIndex(commits);
+  return { path, exists: disk.exists(path), commits, corruption, checksum };
+}
+
+/** Any file may be missing. `file` takes the place of the database. @throws an I/O error */
+export function* inspect(
+  realDisk: Disk,
+  options: DataDirOptions,
+  { records, file }: { readonly records?: LocalRecords; readonly file?: string } = {},
+): Steps<Inspection> {
+  const paths = memberPaths(options);
+  const unreadable = new Map<string, Set<number>>();
+  const disk = skippingBadBlocks(realDisk, unreadable);
+  const isSetAside = disk.exists(paths.corrupted) && isBlank(disk, paths.database);
+  const path = file ?? (isSetAside ? paths.corrupted : paths.database);
+  const database = yield* inspectDatabase(disk, path, unreadable);
+  const [newest] = database.commits;
+  const appliedIndex = lastAppliedIndex(database.commits);
   const wal = yield* scanWal(disk, paths.wal, { appliedIndex, unreadable });
   const metadata = unlessDamaged(() => wal.metadata && decodeMetadata(wal.metadata));
   const snapshot = wal.snapshots.at(-1) ?? NO_SNAPSHOT;
   // Before etcd 3.5, a restore produced a database with keys but without an applied index.
-  const isOutdated = appliedIndex < snapshot.index && !(appliedIndex === 0 && commits[0]?.hasKeys);
-  const exists = disk.exists(path);
-  return {
-    disk,
-    ids: metadata && { memberId: metadata.nodeID, clusterId: metadata.clusterID },
-    wal,
-    database: { path, exists, isSetAside, isOutdated, commits, corruption, checksum },
-  };
-}
-
-/** @throws an I/O error */
-export function* inspect(
-  realDisk: Disk,
-  options: DataDirOptions,
-  records: LocalRecords = localRecordsOf(realDisk, options),
-): Steps<Inspection> {
-  const paths = memberPaths(options);
-  const sources = yield* inspectSources(realDisk, paths);
-  const { disk, wal, database } = sources;
-  const [newest] = database.commits;
-  const verified = database.corruption || database.isOutdated ? undefined : newest;
-  const snapshot = wal.snapshots.at(-1) ?? NO_SNAPSHOT;
-  const { members, changeIndex } = yield* latestMembers(disk, paths.snap, wal, verified);
+  const isOutdated = appliedIndex < snapshot.index && !(appliedIndex === 0 && newest?.hasKeys);
+  const ids = metadata && { memberId: metadata.nodeID, clusterId: metadata.clusterID };
+  const verified = database.corruption || isOutdated ? undefined : newest;
+  const entries: WalEntry[] = [];
+  for (const entry of readEntries(disk, wal, { after: snapshot.index, last: wal.lastIndex })) {
+    if (entry.type !== EntryType.EntryNormal || decodeLegacyRequest(entry.data))
+      entries.push(entry);
+    yield 1 + (entry.data.length >> 10);
+  }
+  const members = latestMembers({ disk, options, wal, entries }, verified);
   const commit = wal.hardState?.commit ?? 0;
+  const changeIndex = entries.findLast(({ type }) => type !== EntryType.EntryNormal)?.index ?? 0;
   const hasLog = hasWal(disk, paths.wal);
   const names = disk.isDirectory(paths.snap) ? disk.list(paths.snap) : [];
   const broken = yield* scanWal(disk, paths.wal, { suffix: ".broken" });
   const droppedIndex = broken.hardState?.commit ?? 0;
   const log = { snapshot, lastIndex: wal.lastIndex };
+  // A startup has already checked the v2 store if Quorate has applied entries to the database.
+  const isMigrated = database.commits.some((one) => one.hasChecksums && one.appliedIndex);
+  const readDump = () =>
+    names.length > 0 ? readV2Dump(disk, paths.snap, snapshot.index) : undefined;
   return {
-    ...sources,
+    disk,
+    ids,
+    wal,
+    database: { ...database, isSetAside, isOutdated },
+    entries,
+    v2Keys: isMigrated ? [] : findV2Keys(unlessDamaged(readDump), entries),
     options,
     hasWal: hasLog,
     mayBeUnmounted: options.walDir !== undefined && (!hasLog || names.length === 0),
@@ -183,13 +184,16 @@ export function* inspect(
       wal.snapshots.length > 0 &&
       isHalfRestored(disk, options, newest, newest.membership?.members.length ?? 0, log),
     received: readCommits(disk, `${paths.snap}/${snapshotDbFileName(snapshot.index)}`)[0],
-    committedIndex: Math.max(lastAppliedIndex(database.commits), commit),
+    committedIndex: Math.max(appliedIndex, commit),
     settledIndex: members.length === 1 && changeIndex <= commit ? wal.lastIndex : commit,
     members: members.length > 0 ? members : (newest?.membership?.members ?? []),
-    pages: verified && !database.isSetAside ? undefined : yield* readPageEvidence(sources),
+    pages:
+      verified && !isSetAside
+        ? undefined
+        : yield* scanPages(path, { disk, wal, isWellFormed: false }),
     snapFileIndex: lastSnapFileIndex(disk, options),
     dropped: { index: droppedIndex, term: termAt(broken, droppedIndex) ?? Infinity },
-    records: readOwnRecords(records, sources),
+    records: readOwnRecords(records ?? localRecordsOf(realDisk, options), ids, wal),
   };
 }
 
@@ -216,15 +220,6 @@ export function isHalfRestored(
   return snapshot.index === 0 || snapshot.index !== appliedIndex;
 }
 
-function* readPageEvidence({ disk, database, wal }: Sources): Steps<PageEvidence> {
-  const file = database.exists ? disk.open(database.path, { mode: "read" }) : undefined;
-  try {
-    return pageEvidence(yield* scanPages(file, { isWellFormed: false, wal }));
-  } finally {
-    file?.close();
-  }
-}
-
 /** Ignores the files that a leader or a recovery may have supplied, which precede their record. */
 export function lastSnapFileIndex(disk: Disk, options: DataDirOptions): number {
   const { snap } = memberPaths(options);
@@ -243,12 +238,9 @@ export function lastAppliedIndex(commits: readonly Commit[]): number {
 /** Reads a few pages of each commit, newest first. A missing file has none. */
 export function readCommits(disk: Disk, path: string): Commit[] {
   if (!disk.exists(path)) return [];
-  const file = disk.open(path, { mode: "read" });
-  try {
-    return readValidMetas(file).map((meta) => ({ path, meta, ...readCommit(file, meta) }));
-  } finally {
-    file.close();
-  }
+  return withFile(disk, path, (file) =>
+    readValidMetas(file).map((meta) => ({ path, meta, ...readCommit(file, meta) })),
+  );
 }
 
 function readCommit(file: File, meta: Meta): Omit<Commit, "path" | "meta"> {
@@ -309,24 +301,16 @@ export function* verifyCommit(
 function isBlank(disk: Disk, path: string): boolean {
   if (!disk.exists(path)) return true;
   const commits = readCommits(disk, path);
-  if (commits.length > 0) {
-    return (
-      commits.length === 2 &&
-      commits.every(
-        ({ appliedIndex, hasKeys, meta }) =>
-          appliedIndex === 0 && !hasKeys && meta.pageCount <= BLANK_PAGES,
-      )
-    );
-  }
-  return fileSizeBytes(disk, path) === 0;
+  const isNew = ({ appliedIndex, hasKeys, meta }: Commit): boolean =>
+    appliedIndex === 0 && !hasKeys && meta.pageCount <= BLANK_PAGES;
+  return commits.length === 2 ? commits.every(isNew) : fileSizeBytes(disk, path) === 0;
 }
 
-function* latestMembers(
-  disk: Disk,
-  snapDirectory: string,
-  wal: WalScan,
+function latestMembers(
+  { disk, options, wal, entries }: Pick<Inspection, "disk" | "options" | "wal" | "entries">,
   verified: Commit | undefined,
-): Steps<{ members: V2Membership["members"]; changeIndex: number }> {
+): V2Membership["members"] {
+  const snapDirectory = memberPaths(options).snap;
   const snapshot = wal.snapshots.at(-1) ?? { index: 0, confState: undefined };
   const { voters = [], learners = [] } = snapshot.confState ?? {};
   const unnamed = [...voters, ...learners].map((id) => ({
@@ -342,17 +326,12 @@ function* latestMembers(
       ? verified?.membership
       : unlessDamaged(() => snapFileMembers({ disk, snapDirectory, snapshot }));
   const start = known ?? { members: unnamed, removed: [], version: undefined };
-  const entries: WalEntry[] = [];
-  for (const entry of readEntries(disk, wal, { after, last: wal.lastIndex })) {
-    if (entry.type === EntryType.EntryConfChange) entries.push(entry);
-    yield 1 + (entry.data.length >> 10);
-  }
-  const replay = { entries, appliedIndex: Infinity, maxLearners: Infinity };
-  const members = unlessDamaged(() => replayMembers(start, replay)?.all()) ?? start.members;
-  return { members, changeIndex: entries.at(-1)?.index ?? 0 };
+  const later = entries.filter(({ index }) => index > after);
+  const replay = { entries: later, appliedIndex: Infinity, maxLearners: Infinity };
+  return unlessDamaged(() => replayMembers(start, replay)?.all()) ?? start.members;
 }
 
-function readOwnRecords(records: LocalRecords, { ids, wal }: Sources): OwnRecords {
+function readOwnRecords(records: LocalRecords, ids: Inspection["ids"], wal: WalScan): OwnRecords {
   // A restored member discards the old records when it first starts, and then leaves term 1.
   const isOwn = (record: LocalRecord<unknown>): boolean =>
     !(wal.mayBeRestored && wal.hardState?.term === 1) &&
@@ -368,19 +347,4 @@ function readOwnRecords(records: LocalRecords, { ids, wal }: Sources): OwnRecord
     lastBackup: read(Records.lastBackup),
     timeline: records.inspect(Records.timeline).kind === "corrupted" ? "" : read(Records.timeline),
   };
-}
-
-/** Returns the keys of etcd's v2 store that would be lost if the database were replaced. */
-export function* readV2Keys({ disk, options, wal, database }: Inspection): Steps<string[]> {
-  // A startup has already made this check if Quorate has applied entries to the database.
-  if (database.commits.some(({ hasChecksums, appliedIndex }) => hasChecksums && appliedIndex))
-    return [];
-  const after = wal.snapshots.at(-1)?.index ?? 0;
-  const entries: WalEntry[] = [];
-  for (const entry of readEntries(disk, wal, { after, last: wal.lastIndex })) {
-    if (decodeLegacyRequest(entry.data) !== undefined) entries.push(entry);
-    yield 1 + (entry.data.length >> 10);
-  }
-  const { snap } = memberPaths(options);
-  return findV2Keys(disk.isDirectory(snap) ? readV2Dump(disk, snap, after) : undefined, entries);
 }

@@ -3,7 +3,7 @@
 // A leaf had every record of its span when it was written. So nothing is missing within a span, and
 // a record that another leaf has there, but this one lacks, was deleted by compaction. The part of
 // a span after the leaf's last record is less certain, because it comes from a branch that may have
-// been written for a later version of the leaf. lenient-replay.ts checks that against the WAL.
+// been written for a later version of the leaf. rebuild/redo.ts checks that against the WAL.
 
 import { type Page, readHeader } from "../../../storage/bolt/page.ts";
 import { TOMBSTONE_KEY_BYTES } from "../../../storage/schema.ts";
@@ -90,15 +90,9 @@ export function* mergeLeaves(
   }
 }
 
-/** The newest applied entry and revision that the pages of a database show, or 0. */
-export interface PageEvidence {
-  readonly index: number;
-  readonly term: number;
-  readonly revision: number;
-}
-
-/** The pages may be the only trace of writes that the WAL has lost. */
-export function pageEvidence({ roots, leaves }: PageScan): PageEvidence {
+/** Returns the newest entry and revision in the pages, which may be the only trace of lost writes. */
+export function pageEvidence(scan?: PageScan): { index: number; term: number; revision: number } {
+  const { roots = [], leaves = [] } = scan ?? {};
   // A flipped bit is no evidence. Quorate stores the index twice, and a put its revision.
   const [root, previous] = roots;
   const isGarbled = root?.hasChecksums && verifiedRecordsChecksum(root) === undefined;

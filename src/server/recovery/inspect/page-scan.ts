@@ -8,7 +8,7 @@
 // The scan keeps about 100 bytes per leaf. leaf-merge.ts reads the records.
 
 import { STEP_US, type Steps } from "../../../base/job.ts";
-import type { File } from "../../../io/io.ts";
+import type { Disk, File } from "../../../io/io.ts";
 import { readValidMetas } from "../../../storage/bolt/meta.ts";
 import {
   DEFAULT_PAGE_SIZE,
@@ -21,11 +21,12 @@ import {
 } from "../../../storage/bolt/page.ts";
 import { Bucket, hasRevisionShape, readRevision } from "../../../storage/schema.ts";
 import { termAt, type WalScan } from "../../../storage/wal/scan.ts";
-import { unlessDamaged } from "./damaged-reads.ts";
+import { unlessDamaged, withFile } from "./damaged-reads.ts";
 import { IMPLAUSIBLE_REVISION, isRootPage, type Root, readRoot } from "./roots.ts";
 
 /** bbolt uses the host's page size. */
 const PAGE_SIZES = [DEFAULT_PAGE_SIZE, 16_384, 65_536];
+const STEP_PAGES = 64;
 
 export interface Revision {
   readonly main: number;
@@ -69,28 +70,31 @@ export interface PageScan {
   readonly treeRevision: number | undefined;
 }
 
+/** It keeps no file open, so that a scan can be shared without an owner. */
 class PageFile {
   readonly pageSize: number;
   readonly pageCount: number;
-  readonly #file: File;
+  readonly read: (id: number) => Page | undefined;
   readonly #header = new Uint8Array(PAGE_HEADER_BYTES);
 
-  constructor(file: File) {
-    this.#file = file;
+  constructor(disk: Disk, file: File) {
+    this.read = (id) => withFile(disk, file.path, (reopened) => this.readFrom(reopened, id));
     const fits = (size: number): boolean =>
-      Array.from({ length: 256 }, (_, at) => at + 2).some((id) => this.#lengthOf(id, size) > 0);
+      Array.from({ length: 256 }, (_, at) => at + 2).some(
+        (id) => this.#lengthOf(file, id, size) > 0,
+      );
     this.pageSize = readValidMetas(file)[0]?.pageSize ?? PAGE_SIZES.find(fits) ?? DEFAULT_PAGE_SIZE;
     this.pageCount = Math.floor(file.sizeBytes() / this.pageSize);
   }
 
   /** Returns undefined unless a well-formed branch or leaf begins there. */
-  read(id: number): Page | undefined {
+  readFrom(file: File, id: number): Page | undefined {
     if (id < 2 || id >= this.pageCount) return undefined;
-    const count = Math.min(this.#lengthOf(id, this.pageSize), this.pageCount - id);
+    const count = Math.min(this.#lengthOf(file, id, this.pageSize), this.pageCount - id);
     // The page count may be garbage, so read only as much as the elements turn out to need.
     for (let wanted = 1; count > 0; wanted *= 4) {
       const bytes = new Uint8Array(Math.min(4 * wanted, count) * this.pageSize);
-      this.#file.read(bytes, id * this.pageSize);
+      file.read(bytes, id * this.pageSize);
       const page = unlessDamaged(() => parsePage(bytes, viewOf(bytes), 0, bytes.length, id));
       if (page !== undefined || 4 * wanted >= count || bytes.length >= 2 ** 28) return page;
     }
@@ -98,8 +102,8 @@ class PageFile {
   }
 
   /** Returns the number of pages of the node at `id`, or 0 if there is no header. */
-  #lengthOf(id: number, pageSize: number): number {
-    if (this.#file.read(this.#header, id * pageSize) < PAGE_HEADER_BYTES) return 0;
+  #lengthOf(file: File, id: number, pageSize: number): number {
+    if (file.read(this.#header, id * pageSize) < PAGE_HEADER_BYTES) return 0;
     const header = readHeader(viewOf(this.#header), 0);
     return headerProblem(header, id) === null ? 1 + header.overflow : 0;
   }
@@ -116,29 +120,31 @@ export function revisionAt(page: Page, at: number): Revision | undefined {
 }
 
 interface ScanOptions {
+  readonly disk: Disk;
   /** True if the newest commit has passed the structural check. */
   readonly isWellFormed: boolean;
   readonly wal: WalScan;
   readonly onProgress?: ((done: number, total: number, text: string) => void) | undefined;
 }
 
-/** The result reads from `source`, which is undefined if the file is missing. */
-export function* scanPages(
-  source: File | undefined,
-  { isWellFormed, wal, onProgress }: ScanOptions,
-): Steps<PageScan> {
-  if (source === undefined)
+/** The file may be missing. The result reads from it, so it must not change. */
+export function* scanPages(path: string, options: ScanOptions): Steps<PageScan> {
+  const { disk, isWellFormed, wal, onProgress } = options;
+  if (!disk.exists(path))
     return { roots: [], leaves: [], isWellFormed: false, treeRevision: undefined };
-  const file = new PageFile(source);
+  const file = withFile(disk, path, (source) => new PageFile(disk, source));
   const forest = new Forest();
-  const committed = readValidMetas(source).map(({ root }) => root);
+  const committed = withFile(disk, path, readValidMetas).map(({ root }) => root);
   const found: Root[] = [];
-  for (let id = 2; id < file.pageCount; id++) {
-    const page = file.read(id);
-    if (page !== undefined && isRootPage(page)) found.push(readRoot(file, page));
-    else if (page !== undefined) forest.add(file, page);
-    if (id % 256 !== 0) continue;
-    onProgress?.(id, file.pageCount, "scanning pages");
+  for (let first = 0; first < file.pageCount; first += STEP_PAGES) {
+    withFile(disk, path, (source) => {
+      for (let id = first; id < first + STEP_PAGES; id++) {
+        const page = file.readFrom(source, id);
+        if (page !== undefined && isRootPage(page)) found.push(readRoot(file, page));
+        else if (page !== undefined) forest.add(file, page);
+      }
+    });
+    onProgress?.(first, file.pageCount, "scanning pages");
     yield STEP_US;
   }
   // A crash leaves the root of an unfinished commit, which is no reason to ignore an intact one.

@@ -13,6 +13,7 @@ import { idText } from "../../../state/members.ts";
 import { memberPaths } from "../../../storage/data-dir.ts";
 import { reachFrom, termAt } from "../../../storage/wal/scan.ts";
 import { type Commit, type Inspection, lastAppliedIndex } from "../inspect/inspection.ts";
+import { pageEvidence } from "../inspect/leaf-merge.ts";
 
 interface Damage {
   readonly path: string;
@@ -124,7 +125,7 @@ export function findLoss(inspection: Inspection): Damage | undefined {
     return { path, problem: lostEntriesProblem(records.acknowledgedIndex, wal.lastIndex) };
   // A usable database is a better witness than the rest, which may be left over from another log.
   if (pages === undefined && appliedIndex > 0) return undefined;
-  const { index = 0, term: pageTerm = 0, revision = 0 } = pages ?? {};
+  const { index, term: pageTerm, revision } = pageEvidence(pages);
   const { members, snapFileIndex, dropped } = inspection;
   const witness = [
     index > wal.lastIndex && `a page of ${database.path} has applied entry ${index}`,

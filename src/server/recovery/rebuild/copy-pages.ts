@@ -17,12 +17,13 @@ import {
   type SmallBucket,
   valueIn,
 } from "../inspect/roots.ts";
-import { type Doubts, type KeyDoubt, RevisionSet } from "./doubts.ts";
+import type { Doubts, KeyDoubt } from "./doubts.ts";
 import type { LogEvidence } from "./log-evidence.ts";
-import { commit, commitIfLarge } from "./scratch.ts";
+import { commit } from "./scratch.ts";
 
 /** The TTL of a lease whose grant is lost. It gives the owner time to reconnect and renew it. */
-export const LOST_LEASE_TTL_SECONDS = 600;
+const LOST_LEASE_TTL_SECONDS = 600;
+const MAX_UNCOMMITTED_BYTES = 8 << 20;
 
 /** What the operator has to check if a bucket is incomplete. The others repair themselves. */
 const LOSS_NOTES: Partial<Record<SmallBucket, string>> = {
@@ -38,28 +39,15 @@ interface PageSources {
 }
 
 export function copyBucket(backend: Backend, root: Root, name: SmallBucket): void {
-  // The base's keys may still need its leases, which expire by themselves.
-  if (name !== Bucket.lease) backend.forEach(name, (key) => void backend.delete(name, key.slice()));
   for (const [key, value] of readBucket(root, name).entries) backend.put(name, key, value);
 }
 
-/**
- * Takes the leases, alarms and members from the newest root that has them all, unless the
- * backend, which is at `baseIndex`, has a better one. Returns the index that the buckets are at.
- */
-export function copySmallBuckets(
-  backend: Backend,
-  roots: readonly Root[],
-  baseIndex: number,
-  doubts: Doubts,
-): number {
+/** Takes the leases, alarms and members, each from the newest root that has all of them. */
+export function copySmallBuckets(backend: Backend, roots: readonly Root[], doubts: Doubts): void {
   const [newest] = roots;
   const names = SMALL_BUCKETS.filter((name) => !AUTH_BUCKETS.includes(name));
   const isComplete = (root: Root | undefined, name: SmallBucket): boolean =>
     root !== undefined && root.index > 0 && readBucket(root, name).isComplete;
-  const isBetter =
-    (newest?.index ?? 0) > baseIndex && names.every((name) => isComplete(newest, name));
-  if (baseIndex > 0 && !isBetter) return baseIndex;
   for (const name of names) {
     const note = LOSS_NOTES[name];
     if (note !== undefined && !isComplete(newest, name)) doubts.notes.push(note);
@@ -74,21 +62,12 @@ export function copySmallBuckets(
   if (newest?.compactRevision) {
     backend.put(Bucket.meta, MetaKey.scheduledCompactRev, revisionBytes(newest.compactRevision, 0));
   }
-  return newest?.index ?? 0;
 }
 
-/**
- * Gives `evidence` its anchors. Returns how many of the base's revisions no leaf spans, and the
- * checksum of the records in the newest root's tree.
- */
-export function* surveyRecords(
-  { scan, evidence, onProgress }: PageSources,
-  base: { readonly revision: number },
-): Steps<{ lostRevisions: number; treeChecksum: number }> {
+/** Gives `evidence` its anchors. Returns the checksum of the records in the newest root's tree. */
+export function* surveyRecords({ scan, evidence, onProgress }: PageSources): Steps<number> {
   let treeChecksum = 0;
-  let lostCount = 0;
-  let previous = 1;
-  for (const { copies, coveredUntil } of mergeLeaves(scan.leaves, (done, total) =>
+  for (const { copies } of mergeLeaves(scan.leaves, (done, total) =>
     onProgress?.(done, total, "reading records"),
   )) {
     const { main, sub, isTombstone } = copies[0]!;
@@ -96,11 +75,6 @@ export function* surveyRecords(
     if (bytes)
       treeChecksum =
         (treeChecksum + recordChecksum(main, sub, isTombstone, bytes, 0, bytes.length)) | 0;
-    lostCount += Math.max(
-      0,
-      Math.min(main, base.revision + 1) - Math.max(previous + 1, coveredUntil.main),
-    );
-    previous = main;
     const put = isTombstone
       ? undefined
       : copies.map(({ key, value }) => evidence.findPut(key, value)).find(Boolean);
@@ -108,14 +82,7 @@ export function* surveyRecords(
     yield 1;
   }
   evidence.selectAnchors();
-  return { lostRevisions: lostCount + Math.max(0, base.revision - previous), treeChecksum };
-}
-
-interface CopyTarget {
-  readonly backend: Backend;
-  readonly doubts: Doubts;
-  /** The backend already has the revisions up to this one. */
-  readonly after: number;
+  return treeChecksum;
 }
 
 interface CopiedRecords {
@@ -125,32 +92,24 @@ interface CopiedRecords {
   readonly lastRevision: number;
   /** One less than `lastRevision` if that transaction may have had further changes. */
   readonly lastWholeRevision: number;
-  /** See `LenientReplayDeps`. */
-  readonly unreachable: RevisionSet;
+  /** The leases that were created because a record refers to them. */
   readonly standInLeases: Set<bigint>;
 }
 
 export function* copyRecords(
   { scan, evidence, onProgress }: PageSources,
-  { backend, doubts, after }: CopyTarget,
+  { backend, doubts }: { readonly backend: Backend; readonly doubts: Doubts },
 ): Task<CopiedRecords> {
   const compacted = scan.roots[0]?.compactRevision ?? 0;
-  // A recent leaf can have missed only the last compaction. The replay finds those deletes.
-  const earlierCompaction = evidence.compactions.findLast((revision) => revision < compacted);
-  const trustsRecent = evidence.covers(earlierCompaction ?? 0, compacted);
-  const unreachable = new RevisionSet();
   const standInLeases = new Set<bigint>();
-  let [count, checksum, lastReachable] = [0, 0, 0];
-  let previous = { main: after, sub: -1, isLastOfTxn: true };
-  // The base's keys may have been deleted by tombstones that are gone.
-  if (after > 1) doubts.gaps.add(after + 1, compacted);
+  let [count, checksum] = [0, 0];
+  let previous = { main: 1, sub: -1, isLastOfTxn: true };
 
   for (const { copies, isOmitted, coveredUntil } of mergeLeaves(scan.leaves, (done, total) =>
     onProgress?.(done, total, "copying records"),
   )) {
     const record = bestCopy(copies, evidence);
     const { main, sub, isTombstone, bytes, key, lease } = record;
-    if (main <= after) continue;
     const logged = isTombstone ? undefined : evidence.findPut(key, record.value);
     const isCurrent = copies.some(({ standing }) => standing === "current");
 
@@ -169,10 +128,13 @@ export function* copyRecords(
     // A compacted tombstone is kept, because it cancels a put that an outdated leaf brings back.
     if (isCompacted && !isTombstone) continue;
     const isUnlogged =
-      !isTombstone && !logged && bytes.length > 0 && !evidence.hasPutWithoutValue(key);
+      !isTombstone &&
+      !logged &&
+      !record.isVerified &&
+      bytes.length > 0 &&
+      !evidence.hasPutWithoutValue(key);
     const isContradicted = isUnlogged && evidence.covers(main, main);
-    const isEntryLost =
-      isUnlogged && !isContradicted && (after > 1 || evidence.hasAnchorBefore(main));
+    const isEntryLost = isUnlogged && !isContradicted && evidence.hasAnchorBefore(main);
     if (
       isEntryLost &&
       (record.looksTorn || (record.mayBeTorn && !(isCurrent && scan.isWellFormed)))
@@ -185,12 +147,8 @@ export function* copyRecords(
 
     let doubt: KeyDoubt | undefined = !logged && record.mayBeTorn ? "unverified" : undefined;
     // A damaged tree can lead to an outdated leaf.
-    if ((isCurrent && (scan.isWellFormed || !isOmitted)) || main > compacted) lastReachable = main;
-    else if (!isTombstone) {
-      unreachable.add(Math.min(main, lastReachable + 1), main);
-      if (isOmitted || !trustsRecent || copies.every(({ standing }) => standing === "free"))
-        doubt = "resurrected";
-    }
+    const isReachable = isCurrent && (scan.isWellFormed || !isOmitted);
+    if (!isReachable && main <= compacted && !isTombstone) doubt = "resurrected";
     if (isContradicted || (isUnlogged && record.looksTorn)) doubt = "corrupted";
     if (isContradicted) doubts.gaps.add(main, main);
     // Only the last record of a key matters.
@@ -207,32 +165,19 @@ export function* copyRecords(
     if (!isCompacted)
       checksum = (checksum + recordChecksum(main, sub, isTombstone, bytes, 0, bytes.length)) | 0;
     count++;
-    yield* commitIfLarge(backend);
+    if (backend.uncommittedBytes >= MAX_UNCOMMITTED_BYTES) yield* commit(backend);
   }
   yield* commit(backend);
   const lastRevision = previous.main;
   const lastWholeRevision = previous.isLastOfTxn ? lastRevision : lastRevision - 1;
   if (scan.treeRevision === undefined) doubts.gaps.add(lastWholeRevision + 1, compacted);
-  return {
-    count,
-    checksum,
-    lastRevision,
-    lastWholeRevision,
-    unreachable,
-    standInLeases,
-  };
+  return { count, checksum, lastRevision, lastWholeRevision, standInLeases };
 }
 
 /** The copies are equal, unless one of them is damaged. */
 function bestCopy(copies: readonly RecordCopy[], evidence: LogEvidence): RecordCopy {
-  const score = ({
-    key,
-    value,
-    mayBeTorn,
-    looksTorn,
-    standing,
-    isVerified,
-  }: RecordCopy): number => {
+  const score = (copy: RecordCopy): number => {
+    const { key, value, mayBeTorn, looksTorn, standing, isVerified } = copy;
     if (isVerified) return 7;
     if (evidence.findPut(key, value)) return 6;
     const isCurrent = Number(standing === "current");

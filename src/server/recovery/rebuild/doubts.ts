@@ -14,15 +14,14 @@ export const KEY_DOUBTS = {
   unauthorized: "may have been changed without permission (the roles of that time are lost)",
   corrupted: "may be corrupted (the value is partly zeroed, or the WAL contradicts it)",
   resurrected: "may be resurrected (the record may come from an outdated page)",
-  missing: "may be missing (deleted by a request that could not be confirmed)",
-  stale: "may be stale (the last write could not be confirmed)",
+  stale: "may be stale or missing (the last write could not be confirmed)",
   lease: "may expire at the wrong time (the lease was lost, and is granted again)",
   unverified: "could not be verified (the value spans pages and has no checksum)",
 } as const;
 export type KeyDoubt = keyof typeof KEY_DOUBTS;
 
 /** A set of revisions. */
-export class RevisionSet {
+class RevisionSet {
   /** Ascending and disjoint. */
   readonly ranges: RevisionRange[] = [];
 
@@ -60,12 +59,18 @@ export class Doubts {
   readonly keys: Map<string, KeyDoubt> = new Map();
   readonly gaps: RevisionSet = new RevisionSet();
   readonly notes: string[] = [];
+  /** The keys whose last logged write has no record. It may simply have failed. */
+  readonly unrecorded: Set<string> = new Set();
   /** The kinds of doubt for which `keys` had no room. */
   readonly unlisted: Set<KeyDoubt> = new Set();
 
   addKey(key: string, doubt: KeyDoubt): void {
     if (this.keys.size < MAX_LISTED_KEYS || this.keys.has(key)) this.keys.set(key, doubt);
     else this.unlisted.add(doubt);
+  }
+
+  addKeyIfNew(key: string, doubt: KeyDoubt): void {
+    if ((this.keys.get(key) ?? "unverified") === "unverified") this.addKey(key, doubt);
   }
 
   /** The mere lack of a checksum is no sign of a loss. */

@@ -6,6 +6,9 @@
 
 import { crc32 } from "node:zlib";
 import type { Steps } from "../../../base/job.ts";
+import { ROOT } from "../../../state/auth/auth-store.ts";
+import { requiresAdmin } from "../../../state/auth/requests.ts";
+import type { State } from "../../../state/state.ts";
 import type { WalEntry } from "../../../storage/wal/record.ts";
 import { reachFrom, type WalScan } from "../../../storage/wal/scan.ts";
 import { EntryType } from "../../../wire/generated/messages/raft.ts";
@@ -14,13 +17,15 @@ import {
   type InternalRaftRequest,
 } from "../../../wire/generated/messages/raft-internal.ts";
 import type { RequestOp } from "../../../wire/generated/messages/rpc-txn.ts";
+import { Proposal, readProposal } from "../../../wire/internal-raft-request.ts";
 import { decodeLegacyRequest } from "../../../wire/legacy-request.ts";
+import { RpcError } from "../../../wire/status.ts";
 import { unlessDamaged } from "../inspect/damaged-reads.ts";
-import { IMPLAUSIBLE_REVISION } from "../inspect/roots.ts";
 import { partitionPoint, type RevisionRange } from "./doubts.ts";
 
 /** Stands for the value of a put with `ignore_value`. */
 const KEPT_VALUE = Buffer.from("\0the previous value\0");
+const proposal = new Proposal();
 
 interface LoggedPut {
   /** The last entry with this key and value. */
@@ -37,34 +42,42 @@ export function requestOf({ type, data }: WalEntry): InternalRaftRequest | undef
   return unlessDamaged(() => decodeInternalRaftRequest(data));
 }
 
-export function operationOf({ put, deleteRange, txn }: InternalRaftRequest): RequestOp {
-  return {
-    requestPut: put,
-    requestDeleteRange: deleteRange,
-    requestTxn: txn,
-    requestRange: undefined,
-  };
+/** The entry must be one that `requestOf` accepts. */
+export function isAuthChange({ data }: WalEntry): boolean {
+  readProposal(data, proposal);
+  return requiresAdmin(proposal.field);
+}
+
+export function isAuthorized(state: State, { data }: WalEntry): boolean {
+  readProposal(data, proposal);
+  const { field, start, end } = proposal;
+  return !(state.authorizer.check(proposal, field, data, start, end) instanceof RpcError);
 }
 
 /** Returns the puts and deletes in all branches. */
-export function possibleWrites(op: RequestOp): RequestOp[] {
-  const { requestTxn: txn } = op;
-  if (txn !== undefined) return [...txn.success, ...txn.failure].flatMap(possibleWrites);
-  return op.requestPut || op.requestDeleteRange ? [op] : [];
+export function possibleWrites({
+  put,
+  deleteRange,
+  txn,
+}: InternalRaftRequest): Partial<RequestOp>[] {
+  const flatten = ({ requestTxn: nested, ...op }: Partial<RequestOp>): Partial<RequestOp>[] => {
+    if (nested !== undefined) return [...nested.success, ...nested.failure].flatMap(flatten);
+    return op.requestPut || op.requestDeleteRange ? [op] : [];
+  };
+  return flatten({ requestPut: put, requestDeleteRange: deleteRange, requestTxn: txn });
 }
 
 export class LogEvidence {
   /** The TTLs in seconds of the leases that the WAL grants and does not revoke. */
   readonly leaseTtls: Map<bigint, number> = new Map();
-  /** The revisions of the compaction requests. */
-  readonly compactions: number[] = [];
   /** The highest auth revision that a request was made under. */
   authRevision = 0;
-  /** The first and the last entry that suggest that authentication was enabled. */
-  firstAuthIndex: number = Infinity;
+  /** The last entry that suggests that authentication is enabled. */
   lastAuthIndex = 0;
   /** By user or role, the last request that would have reduced its access. */
   readonly authChanges: Map<string, number> = new Map();
+  /** The entries that may have changed users or roles. */
+  readonly authChangeIndexes: number[] = [];
   readonly #wal: WalScan;
   /** A hash table with linear probing. A cell is a fingerprint and a packed `LoggedPut`. */
   #cells = new Float64Array(64);
@@ -82,29 +95,27 @@ export class LogEvidence {
       yield 1;
       const request = requestOf(entry);
       if (request === undefined) continue;
-      const writes = possibleWrites(operationOf(request));
+      const writes = possibleWrites(request);
       for (const { requestPut: put } of writes) {
         if (put === undefined) continue;
         const fingerprint = fingerprintOf(put.key, put.ignoreValue ? KEPT_VALUE : put.value);
         this.#addPut(fingerprint, entry.index, writes.length === 1);
       }
-      const { leaseGrant, leaseRevoke, compaction } = request;
+      const { leaseGrant, leaseRevoke } = request;
       if (leaseGrant) this.leaseTtls.set(leaseGrant.id, leaseGrant.ttl);
       if (leaseRevoke) this.leaseTtls.delete(leaseRevoke.id);
-      if (compaction && compaction.revision < IMPLAUSIBLE_REVISION)
-        this.compactions.push(compaction.revision);
+      if (isAuthChange(entry) && !request.authUserList && !request.authRoleList)
+        this.authChangeIndexes.push(entry.index);
       this.#readAuth(request, entry.index);
     }
   }
 
   #readAuth(request: InternalRaftRequest, index: number): void {
-    const { authRevision = 0 } = request.header ?? {};
+    const { authRevision = 0, username } = request.header ?? {};
     this.authRevision = Math.max(this.authRevision, authRevision);
     // A certificate's name is logged even without authentication, but then with revision 1.
-    if (request.authEnable || request.authenticate || authRevision > 1) {
-      this.firstAuthIndex = Math.min(this.firstAuthIndex, index);
-      this.lastAuthIndex = index;
-    }
+    if (request.authEnable || request.authenticate || authRevision > 1) this.lastAuthIndex = index;
+    if (request.authDisable && username === ROOT) this.lastAuthIndex = 0;
     const user =
       request.authUserDelete ?? request.authUserChangePassword ?? request.authUserRevokeRole;
     const name = user?.name ?? (request.authRoleDelete ?? request.authRoleRevokePermission)?.role;

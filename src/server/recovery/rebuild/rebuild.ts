@@ -9,7 +9,6 @@
 
 import { dirname } from "node:path/posix";
 import type { Steps } from "../../../base/job.ts";
-import type { File } from "../../../io/io.ts";
 import { removeQuietly } from "../../../io/io.ts";
 import { attempt, isProgrammingError, runInSlices, type Task } from "../../../io/task.ts";
 import { checkDiskSpace, DiskSpaceError, WAL_RESERVE_BYTES } from "../../../storage/disk-space.ts";
@@ -29,9 +28,11 @@ import { Doubts } from "./doubts.ts";
 import { checkArchive, fetchOwnBackup } from "./own-backup.ts";
 import { compareWithLog, compareWithPages, replay } from "./replay.ts";
 import { type Draft, salvage } from "./salvage.ts";
-import { copyCommit, loadOffline, type RebuildDeps, withBackend } from "./scratch.ts";
+import { copyFile, loadOffline, type RebuildDeps, withBackend } from "./scratch.ts";
 
 const OTHER_HISTORY = "it is not from the same history as the WAL";
+/** The suffixes of the other scratch files. */
+const [BACKUP, BASE, REJECTED] = ["-backup", "-base", "-rejected"];
 
 interface Base {
   readonly name: string;
@@ -72,12 +73,16 @@ export interface Rebuilt extends Draft {
  * Changes no file other than those whose names begin with `options.path`.
  * @throws Error if there is no result, or the disk is full or failing
  */
-export function rebuild(
+export function* rebuild(
   deps: RebuildDeps,
   inspection: Inspection,
   options: RebuildOptions,
 ): Task<Rebuilt> {
-  return new Rebuild(deps, inspection, options).run();
+  try {
+    return yield* new Rebuild(deps, inspection, options).run();
+  } finally {
+    for (const suffix of [BACKUP, BASE, REJECTED]) removeQuietly(deps.disk, options.path + suffix);
+  }
 }
 
 /** Returns the intact states in the data directory. */
@@ -102,17 +107,25 @@ export function* findBases(inspection: Inspection): Steps<Base[]> {
   return bases;
 }
 
+/** Adds an intact state of the same history to a scan. The newer of the two supplies the tree. */
+function withState(scan: PageScan, state: PageScan): PageScan {
+  const root = state.roots[0]!;
+  const own = state.leaves.filter(({ standing }) => standing === "current");
+  const intact = { ...state, leaves: own.map((leaf) => ({ ...leaf, isVerified: true })) };
+  const later = scan.roots.filter(({ index }) => index > root.index);
+  const [newer, older] = later.length > 0 ? [scan, intact] : [intact, scan];
+  const free = older.leaves.map((leaf): Leaf => ({ ...leaf, standing: "free" }));
+  return { ...newer, roots: [...later, root], leaves: [...newer.leaves, ...free] };
+}
+
 class Rebuild {
   readonly #deps: RebuildDeps;
   readonly #inspection: Inspection;
   readonly #options: RebuildOptions;
-  readonly #files: File[] = [];
   readonly #failures: string[] = [];
   readonly #correctedKeys = new Set<string>();
   /** The databases that may have records that the pages lack, by path. */
   readonly #donors = new Map<string, Pick<Base, "name" | "isOwn">>();
-  readonly #backupPath: string;
-  readonly #rejectedPath: string;
   /** True if the WAL provably leads to other records than the database has. */
   #hasForked = false;
 
@@ -120,57 +133,41 @@ class Rebuild {
     this.#deps = deps;
     this.#inspection = inspection;
     this.#options = options;
-    this.#backupPath = `${options.path}-backup`;
-    this.#rejectedPath = `${options.path}-rejected`;
   }
 
   *run(): Task<Rebuilt> {
-    try {
-      return yield* this.#run();
-    } finally {
-      for (const file of this.#files) file.close();
-      for (const path of [this.#backupPath, this.#rejectedPath])
-        removeQuietly(this.#deps.disk, path);
-    }
-  }
-
-  *#run(): Task<Rebuilt> {
-    const { disk, clock } = this.#deps;
     const inspection = this.#inspection;
     const { wal, database } = inspection;
     const { path, mode, lastIndex } = this.#options;
-    const scan = yield* this.#scan(database.path, !database.corruption);
-    const pages = mode === "intact" ? undefined : pageEvidence(scan);
-    const loss = findLoss({ ...inspection, pages });
+    const scan =
+      (database.corruption && inspection.pages) ||
+      (yield* this.#scan(database.path, !database.corruption));
+    const pages = pageEvidence(mode === "intact" ? undefined : scan);
+    const loss = findLoss({ ...inspection, pages: mode === "intact" ? undefined : scan });
     const backup = mode === "intact" ? CONFIRMED : yield* checkArchive(this.#deps, inspection);
     const isEndLost = loss !== undefined || backup.status === "contradicted";
     // Each remaining entry creates at most one revision.
     const isBehindPages = ({ index, revision }: Draft): boolean =>
-      !isRejected(inspection) &&
-      revision + Math.max(0, wal.lastIndex - index) < (pages?.revision ?? 0);
+      !isRejected(inspection) && revision + Math.max(0, wal.lastIndex - index) < pages.revision;
 
     let draft = yield* this.#replayBestBase(scan, isEndLost);
     if (
       mode !== "replay" &&
-      (!draft || draft.index < Math.max(lastIndex, pages?.index ?? 0) || isBehindPages(draft))
+      (!draft || draft.index < Math.max(lastIndex, pages.index) || isBehindPages(draft))
     )
       draft = yield* this.#salvage(scan, draft);
     if (draft === undefined)
       throw new Error(
         this.#failures.join("; ") || "the WAL does not reach back to an intact state or backup",
       );
-    const [result] = readCommits(disk, path);
-    const { problem } = result
-      ? yield* runInSlices(clock, verifyCommit(disk, result))
-      : { problem: "it is empty" };
-    if (problem !== undefined) throw new Error(`the rebuilt database is corrupted: ${problem}`);
+    yield* this.#verify(path, "the rebuilt database");
     const end = weakest(
       contradictedIf(loss, loss?.problem ?? ""),
       draft.facts.end,
       contradictedIf(draft.index > wal.lastIndex, `the WAL lacks entry ${draft.index}`),
       contradictedIf(
         isBehindPages(draft),
-        `the database's pages have revision ${pages?.revision}, which the WAL does not reach`,
+        `the database's pages have revision ${pages.revision}, which the WAL does not reach`,
       ),
       unknownIf(
         mode !== "intact" && wal.isLastSegmentFull,
@@ -185,10 +182,6 @@ class Rebuild {
     const { dropped } = inspection;
     const history = weakest(
       draft.facts.history,
-      unknownIf(
-        mode !== "intact" && hasOtherLog(disk, inspection.options),
-        "the data directory has a second WAL, which a restore without --wal-dir may have left",
-      ),
       contradictedIf(
         mode !== "intact" &&
           dropped.term < (termAt(wal, Math.min(dropped.index, wal.lastIndex)) ?? 0),
@@ -200,7 +193,7 @@ class Rebuild {
       facts: { ...draft.facts, history, end, backup },
       correctedKeys: [...this.#correctedKeys],
       failures: this.#failures,
-      usesBackup: this.#donors.has(this.#backupPath),
+      usesBackup: this.#donors.has(path + BACKUP),
       hasCurrentPages: (scan.roots[0]?.index ?? 0) >= (wal.snapshots.at(-1)?.index || 1),
     };
   }
@@ -249,24 +242,25 @@ class Rebuild {
   }
 
   *#fetchBackup(): Task<Base> {
-    const { mode, lastIndex } = this.#options;
-    yield* fetchOwnBackup(
-      this.#deps,
-      this.#inspection,
-      this.#backupPath,
-      mode === "replay" ? lastIndex : Infinity,
-    );
-    return yield* this.#addCopy(this.#backupPath, "a backup", true);
+    const { path, mode, lastIndex } = this.#options;
+    const maxIndex = mode === "replay" ? lastIndex : Infinity;
+    yield* fetchOwnBackup(this.#deps, this.#inspection, path + BACKUP, maxIndex);
+    return yield* this.#addCopy(path + BACKUP, "a backup", true);
   }
 
   *#addCopy(path: string, name: string, isOwn: boolean): Task<Base> {
+    const commit = yield* this.#verify(path, name);
+    this.#donors.set(path, { name, isOwn: false });
+    return { name, commit, isOwn, index: commit.appliedIndex ?? 0 };
+  }
+
+  *#verify(path: string, name: string): Task<Commit> {
     const { disk, clock } = this.#deps;
     const [commit] = readCommits(disk, path);
     if (commit === undefined) throw new Error(`${name} is not a database`);
     const { problem } = yield* runInSlices(clock, verifyCommit(disk, commit));
     if (problem !== undefined) throw new Error(`${name} is corrupted: ${problem}`);
-    this.#donors.set(path, { name, isOwn: false });
-    return { name, commit, isOwn, index: commit.appliedIndex ?? 0 };
+    return commit;
   }
 
   /** Step 1. @throws Error if the base is unusable, or another source contradicts the result */
@@ -284,7 +278,7 @@ class Rebuild {
     disk.remove(path);
     const { pageCount = 0, pageSize = 0 } = (commit ?? database.commits[0])?.meta ?? {};
     checkDiskSpace(disk, dirname(path), "the rebuild", pageCount * pageSize, WAL_RESERVE_BYTES);
-    if (commit) yield* copyCommit(inspection.disk, commit, path);
+    if (commit) yield* copyFile(inspection.disk, commit.path, path, commit);
     const usesPages =
       mode !== "intact" && !isRejected(inspection) && !(commit && commit === received);
     // Comparing a commit with its own copy would prove nothing.
@@ -326,8 +320,8 @@ class Rebuild {
       (comparison === "other users" && !isProven)
     ) {
       this.#hasForked ||= isProven && overlap?.hasForked === true;
-      disk.rename(path, this.#rejectedPath);
-      this.#donors.set(this.#rejectedPath, { name: "a replay of the WAL", isOwn: false });
+      disk.rename(path, path + REJECTED);
+      this.#donors.set(path + REJECTED, { name: "a replay of the WAL", isOwn: false });
       throw new Error(
         "replaying the WAL on it does not reproduce the database's checksum or contents",
       );
@@ -368,6 +362,10 @@ class Rebuild {
             !isMatch && index < wal.chainBreakIndex && replayed.index > wal.chainBreakIndex,
             "the WAL's segments do not continue each other",
           ),
+          unknownIf(
+            !isMatch && mode !== "intact" && hasOtherLog(disk, inspection.options),
+            "the data directory has a second WAL, which a restore without --wal-dir may have left",
+          ),
           unknownIf(isDisputed, "the database looks intact, but differs from the WAL"),
         ),
         continuity: contradictedIf(
@@ -383,21 +381,27 @@ class Rebuild {
   *#salvage(scan: PageScan, base: Draft | undefined): Task<Draft> {
     const [deps, inspection] = [this.#deps, this.#inspection];
     const { wal, database } = inspection;
+    const { path, snapshotPath } = this.#options;
     const [root] = scan.roots;
     const donated: Leaf[] = [];
     const sources: string[] = [];
-    for (const [path, { name, isOwn }] of this.#donors) {
+    let merged = scan;
+    if (base?.index) {
+      deps.disk.rename(path, path + BASE);
+      merged = withState(scan, yield* this.#scan(path + BASE, /* isWellFormed */ true));
+    }
+    for (const [donor, { name, isOwn }] of this.#donors) {
       // A record that both have shows that they share their history up to its revision.
-      const { sharedRevision, keys, hasForked } = yield* withBackend(deps, path, (backend) =>
+      const { sharedRevision, keys, hasForked } = yield* withBackend(deps, donor, (backend) =>
         runInSlices(deps.clock, compareWithPages(scan, backend)),
       );
-      if (!isOwn && sharedRevision === 0 && path === this.#options.snapshotPath) {
+      if (!isOwn && sharedRevision === 0 && donor === snapshotPath) {
         throw new Error(
           "nothing shows that the snapshot is from this member's history; repeat without " +
             '--snapshot, or restore the snapshot alone with "etcdutl snapshot restore"',
         );
       }
-      for (const leaf of (yield* this.#scan(path, /* isWellFormed */ true)).leaves) {
+      for (const leaf of (yield* this.#scan(donor, /* isWellFormed */ true)).leaves) {
         if (
           leaf.standing === "current" &&
           (isOwn || (leaf.page && leaf.lastMain <= sharedRevision))
@@ -408,7 +412,10 @@ class Rebuild {
       if (sharedRevision > 0) sources.push(`${name}, for records that the database has lost`);
     }
     const usable = this.#hasForked ? { ...inspection, wal: { ...wal, runs: [] } } : inspection;
-    const draft = yield* salvage(deps, usable, { ...this.#options, scan, base, donated });
+    const draft = yield* salvage(deps, usable, { ...this.#options, scan: merged, donated });
+    // The base's checksum is our own, and does not vouch for what it was made from.
+    const { facts } = base && merged.roots[0] !== root ? base : draft;
+    const integrity = weakest(draft.facts.integrity, facts.integrity);
     const history = weakest(
       contradictedIf(
         this.#hasForked,
@@ -423,23 +430,22 @@ class Rebuild {
         "the WAL ends with entries that a later leader had overwritten",
       ),
       draft.facts.history,
+      facts.history,
       unknownIf(
-        this.#donors.has(this.#rejectedPath),
+        this.#donors.has(path + REJECTED),
         `a replay of the WAL differs from ${database.path}, which is preferred`,
       ),
     );
     return {
       ...draft,
-      facts: { ...draft.facts, history },
-      sources: [...draft.sources, ...sources],
+      facts: { ...draft.facts, history, integrity, rules: facts.rules },
+      sources: [...(base?.sources ?? []), ...draft.sources, ...sources],
     };
   }
 
   *#scan(path: string, isWellFormed: boolean): Task<PageScan> {
     const { disk, wal } = this.#inspection;
     const { clock, onProgress } = this.#deps;
-    const file = disk.exists(path) ? disk.open(path, { mode: "read" }) : undefined;
-    if (file !== undefined) this.#files.push(file);
-    return yield* runInSlices(clock, scanPages(file, { isWellFormed, wal, onProgress }));
+    return yield* runInSlices(clock, scanPages(path, { disk, isWellFormed, wal, onProgress }));
   }
 }

@@ -1,9 +1,9 @@
 // Replays the WAL with the state machine, and collects the evidence that the result is right.
 //
-// Apply is deterministic, but older versions of etcd apply a few requests differently. Our rules
-// were in force if the cluster version was ours, because no member is older, and throughout the
-// term of the leader that raised it. They also were for the rest of a term in which Quorate has
-// written the database.
+// Apply is deterministic, but older versions of etcd differ in authentication, during alarms, and
+// in which transactions they reject (docs/guides/migration.md). Our rules were in force if the
+// cluster version was ours, because no member is older, and throughout the term of the leader that
+// raised it. They also were for the rest of a term in which Quorate has written the database.
 
 import { dirname } from "node:path/posix";
 import { ETCD_VERSION } from "../../../base/etcd-version.ts";
@@ -26,7 +26,8 @@ import { decodeKeyValue } from "../../../wire/generated/codecs/kv.ts";
 import { AlarmType } from "../../../wire/generated/enums/rpc-maintenance.ts";
 import { decodeLegacyRequest } from "../../../wire/legacy-request.ts";
 import { applyOffline, NO_CONF_STATE } from "../../backup/replayer.ts";
-import type { Sources } from "../inspect/inspection.ts";
+import { withFile } from "../inspect/damaged-reads.ts";
+import type { Inspection } from "../inspect/inspection.ts";
 import { mergeLeaves } from "../inspect/leaf-merge.ts";
 import type { PageScan } from "../inspect/page-scan.ts";
 import {
@@ -38,9 +39,8 @@ import {
   verifiedRecordsChecksum,
 } from "../inspect/roots.ts";
 import { type Fact, unknownIf } from "../judge/verdict.ts";
-import { isAuthChange, isAuthorized } from "./access.ts";
 import { MAX_LISTED_KEYS } from "./doubts.ts";
-import { operationOf, possibleWrites, requestOf } from "./log-evidence.ts";
+import { isAuthChange, isAuthorized, possibleWrites, requestOf } from "./log-evidence.ts";
 import { commit, type RebuildDeps, recordOf } from "./scratch.ts";
 
 /** @fixed because it decides which foreign databases are noticed */
@@ -66,7 +66,11 @@ interface ReplayTarget {
 }
 
 /** Applies and commits the entries up to `lastIndex` or the first gap. */
-export function* replay(deps: RebuildDeps, sources: Sources, target: ReplayTarget): Task<Replayed> {
+export function* replay(
+  deps: RebuildDeps,
+  sources: Inspection,
+  target: ReplayTarget,
+): Task<Replayed> {
   const { disk, clock, onProgress } = deps;
   const { path, backend, state, witness } = target;
   const after = backend.appliedIndex;
@@ -84,12 +88,15 @@ export function* replay(deps: RebuildDeps, sources: Sources, target: ReplayTarge
   for (const entry of readEntries(sources.disk, sources.wal, { after, last })) {
     // The WAL has lost the entries that overwrote this one.
     if (entry.term < backend.term) break;
-    yield* applyOffline(state, backend, entry);
+    const isRejected = yield* applyOffline(state, backend, entry);
     const request = requestOf(entry);
+    const isRestricted = state.authStore.isEnabled || state.alarms.list(AlarmType.NONE).length > 0;
+    const mayDiffer =
+      request && (isRestricted || isAuthChange(entry) || (request.txn && isRejected));
     // Only etcd 3.5 and older write these, whatever version a restored database names.
     if (decodeLegacyRequest(entry.data)) hasOurRules = false;
     else if (request?.clusterVersionSet) hasOurRules = hasOurVersion();
-    else if (request && !request.clusterMemberAttrSet && !hasOurRules && entry.term !== ourTerm)
+    else if (mayDiffer && !request.clusterMemberAttrSet && !hasOurRules && entry.term !== ourTerm)
       doubtful ??= entry;
     if (entry.index === witness?.index) comparison = yield* compare(disk, sources, target, witness);
     const isConfirmed = entry.index === witness?.index && comparison === "match";
@@ -118,7 +125,7 @@ export function* replay(deps: RebuildDeps, sources: Sources, target: ReplayTarge
 /** Compares all replicated state, except for the values that depend on a member's flags. */
 function* compare(
   disk: Disk,
-  { database }: Sources,
+  { database }: Inspection,
   { path, backend }: ReplayTarget,
   witness: Root,
 ): Task<Replayed["comparison"]> {
@@ -138,14 +145,11 @@ function* compare(
   const stored = verifiedRecordsChecksum(witness);
   const hasSameUsers = AUTH_BUCKETS.every(isEqual);
   if (hasSameUsers && [Bucket.lease, Bucket.alarm, Bucket.members].every(isEqual)) {
-    const file = disk.open(path, { mode: "read" });
-    try {
-      const sum = storedChecksums(View.open(file, readValidMetas(file)[0]!))?.records;
-      // If the stored checksum is what is damaged, the old records still add up to the right one.
-      if (sum !== undefined && (sum === stored || sum === database.checksum)) return "match";
-    } finally {
-      file.close();
-    }
+    const sums = withFile(disk, path, (file) =>
+      storedChecksums(View.open(file, readValidMetas(file)[0]!)),
+    );
+    // If the stored checksum is what is damaged, the old records still add up to the right one.
+    if (sums && (sums.records === stored || sums.records === database.checksum)) return "match";
     // The replay finishes each compaction immediately.
     if (witness.isCompacting) return "none";
   }
@@ -162,7 +166,7 @@ function* compare(
  *   unknown    they put nothing
  */
 export function* compareWithLog(
-  { disk, wal }: Sources,
+  { disk, wal }: Inspection,
   state: State,
   backend: Backend,
   index: number,
@@ -179,7 +183,7 @@ export function* compareWithLog(
     if (request === undefined) continue;
     if (!isEnabled && (request.header?.authRevision ?? 0) > revision) return "differs";
     if (request.alarm || isAuthChange(entry)) missing.clear();
-    for (const write of possibleWrites(operationOf(request))) {
+    for (const write of possibleWrites(request)) {
       const put = write.requestPut;
       const { key } = put ?? write.requestDeleteRange!;
       const name = latin1(key);

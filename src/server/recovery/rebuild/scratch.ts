@@ -8,16 +8,14 @@ import { finish, race, runInSlices, type Task, waitFor, withCleanup } from "../.
 import { DEFAULT_STATE_SETTINGS, State } from "../../../state/state.ts";
 import { Backend } from "../../../storage/backend.ts";
 import { View } from "../../../storage/bolt/db.ts";
-import { encodeMetaPage } from "../../../storage/bolt/meta.ts";
+import { encodeMetaPage, type Meta } from "../../../storage/bolt/meta.ts";
 import { fallbackMeta } from "../../../storage/checksum.ts";
 import { Bucket, MetaKey, readRevision } from "../../../storage/schema.ts";
 import { decodeKeyValue, type KeyValue } from "../../../wire/generated/codecs/kv.ts";
 import type { ArchiveSource } from "../../backup/archive-catalog.ts";
 import { MANUAL_COMMITS, type ReplayDeps } from "../../backup/replayer.ts";
-import type { Commit } from "../inspect/inspection.ts";
 
 const COPY_BYTES = 1024 * 1024;
-const MAX_UNCOMMITTED_BYTES = 8 << 20;
 
 export interface RebuildDeps extends Omit<ReplayDeps, "source" | "scratchDir"> {
   /** Opens the backup destination. `location` is where the last backup went, if that is known. */
@@ -73,23 +71,31 @@ export function* commit(backend: Backend): Task {
   yield* waitFor((resume) => backend.commit(resume));
 }
 
-export function* commitIfLarge(backend: Backend): Task {
-  if (backend.uncommittedBytes >= MAX_UNCOMMITTED_BYTES) yield* commit(backend);
-}
-
-/** Copies a database file, and points both meta pages of the copy at one commit. */
-export function* copyCommit(disk: Disk, { path, meta }: Commit, targetPath: string): Task {
-  const source = disk.open(path, { mode: "read" });
+/**
+ * Copies a file durably. With `meta`, it points both meta pages of the copy at that commit.
+ * Otherwise it leaves holes for zeros, because most of a small member's WAL segment is unused.
+ */
+export function* copyFile(
+  disk: Disk,
+  from: string,
+  to: string,
+  { meta, onCopied }: { readonly meta?: Meta; readonly onCopied?: (bytes: number) => void },
+): Task {
+  const source = disk.open(from, { mode: "read" });
   try {
-    const target = disk.open(targetPath, { mode: "create" });
+    const target = disk.open(to, { mode: "create" });
     try {
-      const sizeBytes = meta.pageCount * meta.pageSize;
-      const buffer = new Uint8Array(Math.min(COPY_BYTES, sizeBytes));
+      const sizeBytes = meta ? meta.pageCount * meta.pageSize : source.sizeBytes();
+      const buffer = Buffer.alloc(Math.min(COPY_BYTES, sizeBytes));
+      const zeros = Buffer.alloc(buffer.length);
+      target.truncate(sizeBytes);
       for (let at = 0; at < sizeBytes; at += buffer.length) {
         const chunk = buffer.subarray(0, source.read(buffer, at));
-        yield* finish((done) => target.write(chunk, at, done));
+        if (meta || !chunk.equals(zeros.subarray(0, chunk.length)))
+          yield* finish((done) => target.write(chunk, at, done));
+        onCopied?.(chunk.length);
       }
-      for (const page of [meta, fallbackMeta(View.open(source, meta))]) {
+      for (const page of meta ? [meta, fallbackMeta(View.open(source, meta))] : []) {
         target.writeBlocking(encodeMetaPage(page), (page.txid % 2) * page.pageSize);
       }
       yield* finish((done) => target.sync(done));
@@ -105,6 +111,12 @@ export function* copyCommit(disk: Disk, { path, meta }: Commit, targetPath: stri
 export function recordOf({ mvcc }: State, backend: Backend, slot: number): KeyValue | undefined {
   if (!mvcc.findRecordOf(slot, mvcc.readRevision)) return undefined;
   return decodeKeyValue(backend.foundBytes, backend.foundStart, backend.foundEnd);
+}
+
+/** Returns the slots of the keys from `from` to `to`, which is exclusive, or to the end. */
+export function liveSlots({ mvcc: { index } }: State, from: string, to?: string): Uint32Array {
+  const slots = new Uint32Array(to !== undefined && to <= from ? 0 : index.countLive(from, to));
+  return slots.subarray(0, slots.length && index.collectLive(from, to, slots, slots.length));
 }
 
 /** Returns the revision at which a member would start. All changes must be committed. */
