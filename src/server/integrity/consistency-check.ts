@@ -22,13 +22,14 @@
 // start later can still be compared with it.
 
 import type { CorruptionError } from "../../base/corruption-error.ts";
+import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { maxOf } from "../../base/lists.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network } from "../../io/io.ts";
 import { PeerError } from "../../io/peer-error.ts";
 import { all, attempt, sleep, type Task, type TaskScope } from "../../io/task.ts";
 import { quorumOf } from "../../raft/quorum.ts";
-import { idText, type MemberRecord } from "../../state/members.ts";
+import { compareMajorMinor, idText, type MemberRecord } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
 import { checksumText } from "../../storage/checksum.ts";
 import type { ChecksumsResponse } from "../../wire/generated/messages/peer.ts";
@@ -132,8 +133,8 @@ export class ConsistencyCheck {
   readonly #foreignUrls = new Set<string>();
   /** The members that have needed a snapshot during the current dispute. */
   readonly #withheldFrom = new Set<bigint>();
-  /** The peers whose latest response had no checksums. */
-  readonly #etcdPeers = new Set<bigint>();
+  /** By peer, whether its latest response had comparable checksums. Absent until it responds. */
+  readonly #hasChecksums = new Map<bigint, boolean>();
   readonly #checksumDetector: DivergenceDetector;
   readonly #hashKvDetector: DivergenceDetector;
 
@@ -166,16 +167,29 @@ export class ConsistencyCheck {
 
   /** The members that dispute this member's data (provenance.ts). */
   get disputedBy(): bigint[] {
-    return this.#mayAct ? this.#deps.provenance.disputedBy : [];
+    return this.#honorsDisputes ? this.#deps.provenance.disputedBy : [];
   }
 
   get mayHaveDiverged(): boolean {
-    return this.disputedBy.length > 0 || (this.#deps.provenance.isLost && this.#mayAct);
+    return this.disputedBy.length > 0 || (this.#deps.provenance.isLost && this.#honorsDisputes);
   }
 
-  /** False while a peer was last seen running etcd, in which case a divergence is only reported. */
+  /** A dispute only withholds snapshots and backups, so it is honored even while a peer is down. */
+  get #honorsDisputes(): boolean {
+    return (
+      this.#deps.intervalMs > 0 &&
+      this.#peers().every(({ id }) => this.#hasChecksums.get(id) ?? true)
+    );
+  }
+
+  /**
+   * True if a divergence may cause a quarantine or an alarm. An older cluster version shows that
+   * the cluster came from etcd, which a peer that has been down since startup may then still run.
+   */
   get #mayAct(): boolean {
-    return this.#deps.intervalMs > 0 && !this.#peers().some(({ id }) => this.#etcdPeers.has(id));
+    const { clusterVersion = ETCD_VERSION } = this.#deps.state.members;
+    const isCurrent = compareMajorMinor(clusterVersion, ETCD_VERSION) >= 0;
+    return this.#peers().every(({ id }) => this.#hasChecksums.get(id) ?? isCurrent);
   }
 
   /** The members to which this member sends no snapshot because it may have diverged. */
@@ -449,10 +463,7 @@ export class ConsistencyCheck {
     );
     const results = yield* all(peers.map((peer) => this.#probePeer(peer, options)));
     const responses = results.filter((result) => result !== undefined);
-    for (const peer of responses) {
-      if (lacksChecksums(peer)) this.#etcdPeers.add(peer.member.id);
-      else this.#etcdPeers.delete(peer.member.id);
-    }
+    for (const peer of responses) this.#hasChecksums.set(peer.member.id, !lacksChecksums(peer));
     return responses;
   }
 
