@@ -195,6 +195,18 @@ test("top shows a client that only watches, even among many busy writers", async
   assert.match(out, / 9000 .* leaker .*\nTo list 31 more clients/);
 });
 
+test("top omits prefixes without keys, history or writes", async () => {
+  let second = 0;
+  const prefixes = [
+    { prefix: bytes("/app/"), depth: 1, keys: 1 },
+    { prefix: bytes("quorate.io/"), depth: 1 },
+  ];
+  const Usage = () => encodeUsageResponse({ uptimeMs: 1000 * ++second, prefixes });
+  const { out } = await run(["top"], byMethod({ Usage, Activity: () => new Uint8Array(0) }));
+  assert.match(out, /\/app\//);
+  assert.doesNotMatch(out, /quorate\.io/);
+});
+
 test("auto-maintenance prints its report", async () => {
   assert.equal(
     (await run(["auto-maintenance"], usage)).out,

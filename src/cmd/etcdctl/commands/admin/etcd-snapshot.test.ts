@@ -8,22 +8,26 @@ import {
 import { Paths } from "../../../../wire/generated/services.ts";
 import { Code, RpcError } from "../../../../wire/status.ts";
 
-test("du abandons the snapshot of an etcd whose file grows, before it reaches the quota", async () => {
-  const dbSizeQuota = 1000;
-  let [dbSize, nowMs] = [900, 0];
-  const { code, err } = await run(["du"], {
-    time: { sleep: async () => {}, nowMs: () => (nowMs += 100) },
-    respond({ path }) {
-      if (path !== Paths.Maintenance.Status) throw new RpcError(Code.Unimplemented, "unknown");
-      dbSize += 10;
-      return encodeStatusResponse({ header: {}, dbSize, dbSizeQuota });
-    },
-    *stream() {
-      for (let count = 0; count < 100; count++)
-        yield encodeSnapshotResponse({ blob: Buffer.of(0) });
-    },
+for (const [quota, dbSizeQuota, quotaBytes] of [
+  ["its quota", 1000, 1000],
+  ["an unreported default quota", 0, 2 ** 31],
+] as const) {
+  test(`du abandons the snapshot of an etcd before its file grows to ${quota}`, async () => {
+    let [dbSize, nowMs] = [quotaBytes - 100, 0];
+    const { code, err } = await run(["du"], {
+      time: { sleep: async () => {}, nowMs: () => (nowMs += 100) },
+      respond({ path }) {
+        if (path !== Paths.Maintenance.Status) throw new RpcError(Code.Unimplemented, "unknown");
+        dbSize += 10;
+        return encodeStatusResponse({ header: {}, dbSize, dbSizeQuota });
+      },
+      *stream() {
+        for (let count = 0; count < 100; count++)
+          yield encodeSnapshotResponse({ blob: Buffer.of(0) });
+      },
+    });
+    assert.equal(code, 1);
+    assert.match(err, /reads its whole database.*growing toward its quota/s);
+    assert.ok(dbSize < quotaBytes);
   });
-  assert.equal(code, 1);
-  assert.match(err, /reads its whole database.*growing toward its quota/s);
-  assert.ok(dbSize < dbSizeQuota);
-});
+}

@@ -16,6 +16,7 @@ import type { File } from "../../../../io/io.ts";
 import { NodeDisk } from "../../../../io/node-disk.ts";
 import { NodeRandom, randomHashKey } from "../../../../io/node-random.ts";
 import { TopKeysScan } from "../../../../server/usage/usage.ts";
+import { DEFAULT_QUOTA_BYTES } from "../../../../state/accounting/quota.ts";
 import { loadMvccFromFile } from "../../../../state/mvcc/content-summary.ts";
 import type { Mvcc } from "../../../../state/mvcc/mvcc.ts";
 import { openDatabase } from "../../../../storage/backup/backup.ts";
@@ -137,7 +138,9 @@ async function copySnapshot(
   file: File,
 ): Promise<void> {
   const { nowMs } = session.deps;
-  const isAtRisk = dbSize < dbSizeQuota && !errors.some((text) => text.includes("NOSPACE"));
+  // If the quota is unknown, assume the smallest multiple of etcd's default that holds the file.
+  const quotaBytes = dbSizeQuota || Math.ceil(dbSize / DEFAULT_QUOTA_BYTES) * DEFAULT_QUOTA_BYTES;
+  const isAtRisk = dbSize < quotaBytes && !errors.some((text) => text.includes("NOSPACE"));
   const progress = new ProgressLine(session.console, nowMs);
   let [receivedBytes, checkedAtMs] = [0, nowMs()];
   try {
@@ -147,7 +150,7 @@ async function copySnapshot(
       const total = receivedBytes + remainingBytes;
       progress.update(receivedBytes, total, `${humanSize(receivedBytes)} of ${humanSize(total)}`);
       if (!isAtRisk || nowMs() - checkedAtMs < GROWTH_CHECK_MS) continue;
-      if ((await maintenance.status(session.callOptions)).dbSize > (dbSize + dbSizeQuota) / 2) {
+      if ((await maintenance.status(session.callOptions)).dbSize > (dbSize + quotaBytes) / 2) {
         throw new Error(
           'stopped because the database is growing toward its quota; see "etcdctl top", or run "etcdutl doctor" on a backup',
         );

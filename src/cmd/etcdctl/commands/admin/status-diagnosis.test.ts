@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { newHealthReport, newMemberHealth } from "../../../../wire/generated/messages/quorate.ts";
+import { newProblem } from "../../../../wire/problem-table.ts";
 import { diagnose, type EndpointResult } from "./status-diagnosis.ts";
 
 /** Returns the response of a member of a three-member cluster whose leader is member 1. */
@@ -19,5 +20,15 @@ test("a leader that has not yet noticed its isolation does not overrule its foll
   assert.deepEqual(
     members.map(({ reachable }) => reachable),
     [false, true, true],
+  );
+});
+
+test("a partial migration from 3.4 hides the outage that it causes, but not a full database", () => {
+  const response = responseOf(1n, 2n);
+  const codes = ["incompatible-versions", "member-unreachable", "no-space"] as const;
+  response.report!.problems = codes.map((code) => newProblem(code, { summary: code }));
+  assert.deepEqual(
+    diagnose([response]).problems.map(({ code }) => code),
+    ["incompatible-versions", "no-space"],
   );
 });

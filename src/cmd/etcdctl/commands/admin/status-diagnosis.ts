@@ -52,9 +52,23 @@ export function diagnose(results: readonly EndpointResult[]): HealthReport {
     return unknownReport([differentClusters([best, ...unrelated])], endpoints);
 
   const merged = { ...best, endpoints };
-  // The other problems follow from this one, and their advice would mislead.
-  const versions = best.problems.filter((problem) => hasCode(problem, "incompatible-versions"));
-  if (versions.length > 0) return { ...merged, ...summarize({ ...merged, problems: versions }) };
+  if (best.problems.some((problem) => hasCode(problem, "incompatible-versions"))) {
+    // The outages follow from this problem, and their advice would mislead. Problems with space or
+    // data are independent of it.
+    const problems = best.problems.filter((problem) =>
+      hasCode(
+        problem,
+        "incompatible-versions",
+        "no-space",
+        "backend-quota",
+        "disk",
+        "diverged",
+        "quarantined",
+        "files-deleted",
+      ),
+    );
+    return { ...merged, ...summarize({ ...merged, problems }) };
+  }
   const duplicates = findDuplicateMembers(results);
   if (duplicates.length > 0) {
     // As in a split brain, the advice for other problems could destroy data.

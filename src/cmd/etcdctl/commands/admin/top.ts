@@ -143,6 +143,7 @@ function prefixRates(before: UsageResponse, after: UsageResponse, seconds: numbe
       revisions: (changeCount(row) - changeCount(earlier.get(prefix))) / seconds,
       bytes: Math.round((row.writtenBytes - (earlier.get(prefix)?.writtenBytes ?? 0)) / seconds),
     }))
+    .filter(({ row, revisions }) => revisions > 0 || row.keys > 0 || row.historyBytes > 0)
     .sort((a, b) => b.revisions - a.revisions || b.row.historyBytes - a.row.historyBytes)
     .slice(0, MAX_ROWS);
 }
