@@ -1,7 +1,7 @@
 // Entry point of `npm run bench [-- GROUP ...] [--rounds N] [--seconds S] [--binaries DIRECTORY]`.
 // Builds etcd, the release binaries and the load generators, runs the selected benchmarks against
 // etcd and Quorate on this host, prints the results, and updates results.tsv, RESULTS.md and the
-// charts. README.md lists the groups, and RESULTS.md explains the method.
+// chart. README.md lists the groups, and RESULTS.md explains the method.
 
 import { execFileSync } from "node:child_process";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -11,7 +11,12 @@ import { ETCD_VERSION } from "../src/base/etcd-version.ts";
 import { TYPESCRIPT_ARGS } from "../tools/paths.ts";
 import { hostArchitecture, runtimeFile } from "../tools/release/binaries.ts";
 import { stockBinaries } from "../tools/stock.ts";
-import { renderMissedTargets, renderTable, updateReport } from "./analysis/report.ts";
+import {
+  overloadedServers,
+  renderMissedTargets,
+  renderTable,
+  updateReport,
+} from "./analysis/report.ts";
 import type { StoredRow } from "./analysis/results.ts";
 import { type Bench, type Row, rowsFor } from "./analysis/rows.ts";
 import { alternateLoads, warmUp } from "./harness/loads.ts";
@@ -47,7 +52,6 @@ import {
 } from "./measure/cold.ts";
 import { measureCompaction } from "./measure/compaction.ts";
 import { measureContention } from "./measure/contention.ts";
-import { measureGrayFailures } from "./measure/gray-failures.ts";
 import { measureKubernetes } from "./measure/kubernetes.ts";
 import { measureKubernetesMix } from "./measure/kubernetes-mix.ts";
 import { measureKubernetesObjects, TOPOLOGIES } from "./measure/kubernetes-objects.ts";
@@ -61,9 +65,7 @@ import {
 } from "./measure/maintenance.ts";
 import { measureMemory } from "./measure/memory.ts";
 import { measureRealLoads, type RealLoadOptions } from "./measure/real-loads.ts";
-import { measureScale } from "./measure/scale.ts";
 import { measureSecurity } from "./measure/security.ts";
-import { measureServerBound } from "./measure/server-bound.ts";
 import { measureStalls } from "./measure/stalls.ts";
 import { measureSustained } from "./measure/sustained.ts";
 import { measureWatch } from "./measure/watch.ts";
@@ -93,7 +95,7 @@ const SUITES: Record<string, readonly string[]> = {
 const SUMMARY_LOADS = ["2kb", "idle-tls"];
 
 /** Groups that run only when named, because they need extra tools, time or disk space. */
-const OPT_IN_GROUPS = ["kubernetes", "scale", "sustained", "gray-failures", "cpu-limits"];
+const OPT_IN_GROUPS = ["kubernetes", "sustained", "cpu-limits"];
 
 /** These groups use the source build, because they preload a module or compare with Node.js. */
 const SOURCE_GROUPS = ["cli", "stalls"];
@@ -120,7 +122,6 @@ function benchmarks(
         (bench) => measureKubernetesObjects(bench, topology, certificate),
       ],
     ),
-    ["server-bound", measureServerBound],
     ["failover", measureFailover],
     ["catch-up", measureCatchUp],
     ["latency", measureHighRtt],
@@ -144,9 +145,7 @@ function benchmarks(
     ["revisions", measureRevisions],
     ["defragmentation", measureDefragmentation],
     ["kubernetes", (bench) => measureKubernetes(bench, args)],
-    ["scale", (bench) => measureScale(bench, args)],
     ["sustained", (bench) => measureSustained(bench, args, certificate)],
-    ["gray-failures", (bench) => measureGrayFailures(bench, args)],
   ];
 }
 
@@ -187,6 +186,7 @@ async function main(): Promise<void> {
     }
     process.stdout.write(`${results[0]?.environment}\n\n${renderTable(results)}`);
     process.stdout.write(`\n${renderMissedTargets(results)}`);
+    if (results.some((row) => overloadedServers(row).length > 0)) process.exitCode = 1;
   } finally {
     rmSync(directory, { recursive: true, force: true });
   }

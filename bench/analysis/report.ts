@@ -1,9 +1,8 @@
-// Generates the tables in RESULTS.md and the charts in charts/ from results.tsv and sustained.tsv.
+// Generates the tables in RESULTS.md and charts/summary.svg from results.tsv.
 
 import { readFileSync, writeFileSync } from "node:fs";
 import { formatResults, mergeResults, parseResults, type StoredRow } from "./results.ts";
 import { formatValue, type Row, round, SHORTFALL } from "./rows.ts";
-import { renderSustainedChart } from "./sustained-chart.ts";
 
 /** Matches the text between the two markers of a generated section. */
 const section = (name: string): RegExp =>
@@ -14,9 +13,6 @@ const isObjectsRow = ({ group }: StoredRow): boolean => group.startsWith("object
 
 /** So do the scenarios of `sustained`. */
 const isSustainedRow = ({ group }: StoredRow): boolean => group.startsWith("sustained ");
-
-/** And the cases of `gray-failures`. */
-const isGrayRow = ({ group }: StoredRow): boolean => group === "gray-failures";
 
 /** And the workloads at real rates. */
 const isRealLoadRow = ({ group }: StoredRow): boolean =>
@@ -30,7 +26,7 @@ const PER_RPC_GROUP = "stalls";
 const DUPLICATE_METRIC = "throughput, required minimum";
 
 const IDLE = "Idle for 2 min after startup, peer TLS";
-const KUBERNETES = "Kubernetes with 25,000 nodes, mutual TLS";
+const KUBERNETES = "Kubernetes with 5,000 nodes, mutual TLS";
 
 /**
  * The table at the top of RESULTS.md. `npm run bench -- summary` must measure all of these rows.
@@ -46,13 +42,13 @@ const SUMMARY: readonly { label: string; workload: string; metric: string; isCha
     isCharted: true,
   },
   {
-    label: "The writes of 25,000 Kubernetes nodes",
+    label: "The writes of 5,000 Kubernetes nodes",
     workload: KUBERNETES,
     metric: "CPU per write",
     isCharted: true,
   },
   {
-    label: "The writes of 25,000 Kubernetes nodes",
+    label: "The writes of 5,000 Kubernetes nodes",
     workload: KUBERNETES,
     metric: "p99 write latency",
   },
@@ -92,28 +88,31 @@ export function updateReport(fresh: readonly StoredRow[]): void {
 /** Returns the contents of the generated files, by path relative to bench/. */
 export function generateFiles(): Map<string, string> {
   const rows = parseResults(read("results.tsv"));
-  const summary = SUMMARY.map(({ label, workload, metric, isCharted }) => {
-    const row = rows.find((row) => row.workload === workload && row.metric === metric);
-    if (row === undefined) throw new Error(`results.tsv has no row for ${workload}: ${metric}`);
-    return { ...row, workload: label, isCharted };
-  });
+  const summary = selectSummary(rows);
   const sustained = rows.filter((row) => isSustainedRow(row) && row.metric !== DUPLICATE_METRIC);
   const page = read("RESULTS.md")
     .replace(section("summary"), () => renderTable(summary))
     .replace(section("real-loads"), () => renderTable(rows.filter(isRealLoadRow)))
     .replace(section("objects"), () => renderObjectsTable(rows.filter(isObjectsRow)))
     .replace(section("sustained"), () => renderTable(sustained))
-    .replace(section("gray-failures"), () => renderTable(rows.filter(isGrayRow)))
     .replace(section("results"), () => renderTable(selectRows(rows)));
-  const files = new Map([
+  return new Map([
     ["RESULTS.md", page],
     ["charts/summary.svg", renderChart(summary.filter(({ isCharted }) => isCharted))],
   ]);
-  const plotted = rows.findLast(({ group }) => group.startsWith("sustained unlimited"));
-  const chart =
-    plotted && renderSustainedChart(`${plotted.environment}. Commit ${plotted.commit}.`);
-  if (chart !== undefined) files.set("charts/sustained.svg", chart);
-  return files;
+}
+
+/**
+ * Omits the workloads that have not been measured, or whose offered rate a server did not sustain,
+ * because the cost per write of an overloaded server is not comparable.
+ */
+export function selectSummary(rows: readonly StoredRow[]): (StoredRow & { isCharted: boolean })[] {
+  return SUMMARY.flatMap(({ label, workload, metric, isCharted = false }) => {
+    const measured = rows.filter((row) => row.workload === workload);
+    if (measured.some((row) => overloadedServers(row).length > 0)) return [];
+    const row = measured.find((row) => row.metric === metric);
+    return row === undefined ? [] : { ...row, workload: label, isCharted };
+  });
 }
 
 /** Selects each workload's primary metric, and every metric in which Quorate is behind etcd. */
@@ -123,7 +122,6 @@ export function selectRows(rows: readonly StoredRow[]): StoredRow[] {
       row.group !== NOT_COMPARED_GROUP &&
       !isObjectsRow(row) &&
       !isSustainedRow(row) &&
-      !isGrayRow(row) &&
       !isRealLoadRow(row) &&
       !Number.isNaN(row.baseline),
   );
@@ -198,14 +196,18 @@ export function renderMissedTargets(rows: readonly Row[]): string {
     .join("");
 }
 
-/** Returns a paragraph if the row shows that a server fell behind a fixed rate, or else "". */
-function overloadWarning({ workload, metric, baseline, quorate }: Row): string {
-  if (metric !== SHORTFALL.metric) return "";
-  const overloaded = Object.entries({ etcd: baseline, Quorate: quorate })
+/** Returns the servers that, according to this row, fell behind a fixed rate. */
+export function overloadedServers({ metric, baseline, quorate }: Row): string[] {
+  if (metric !== SHORTFALL.metric) return [];
+  return Object.entries({ etcd: baseline, Quorate: quorate })
     .filter(([, percent]) => percent > SHORTFALL.maxPercent)
     .map(([name]) => name);
+}
+
+function overloadWarning(row: Row): string {
+  const overloaded = overloadedServers(row);
   if (overloaded.length === 0) return "";
-  const problem = `${workload}: ${overloaded.join(" and ")} did not sustain the offered rate.`;
+  const problem = `${row.workload}: ${overloaded.join(" and ")} did not sustain the offered rate.`;
   return `\n**${problem}** These rows describe an overloaded host, not the cost at that rate.\n`;
 }
 

@@ -1,7 +1,14 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
-import { generateFiles, isBehind, renderMissedTargets, renderTable, selectRows } from "./report.ts";
+import {
+  generateFiles,
+  isBehind,
+  renderMissedTargets,
+  renderTable,
+  selectRows,
+  selectSummary,
+} from "./report.ts";
 import { formatResults, mergeResults, parseResults, type StoredRow } from "./results.ts";
 import { rowsFor, SHORTFALL } from "./rows.ts";
 
@@ -53,6 +60,13 @@ test("the table names each server that did not sustain the offered rate", () => 
   assert.doesNotMatch(renderTable([PUT, sustained]), /did not sustain/);
   assert.match(renderTable([{ ...sustained, baseline: 30 }]), /Mix: etcd did not sustain/);
   assert.match(renderTable([{ ...sustained, quorate: 30 }]), /Mix: Quorate did not sustain/);
+});
+
+test("the summary and its chart omit a load that a server did not sustain", () => {
+  const cpu = row("20 updates/s of 2 KB", "CPU per write", "µs", 0.5);
+  const shortfall = row(cpu.workload, SHORTFALL.metric, "%", 0);
+  assert.equal(selectSummary([cpu, shortfall]).length, 1);
+  assert.deepEqual(selectSummary([cpu, { ...shortfall, baseline: 55 }]), []);
 });
 
 test("the table and the charts match results.tsv (regenerate with npm run bench -- report)", () => {

@@ -32,8 +32,6 @@ export interface Target {
   /** Bounds for Quorate's result itself, in the row's unit. */
   readonly min?: number;
   readonly max?: number;
-  /** An upper bound for Quorate's result minus the baseline, in the row's unit. */
-  readonly maxExcess?: number | undefined;
 }
 
 /**
@@ -50,7 +48,7 @@ export function rowsFor(workload: string) {
     metric: string,
     unit: string,
     values: Values | ((kind: ServerKind) => number),
-    { minRatio, maxRatio, min, max, maxExcess }: Target = {},
+    { minRatio, maxRatio, min, max }: Target = {},
   ): Row => {
     const value = typeof values === "function" ? values : (kind: ServerKind) => values[kind];
     const [baseline, quorate] = [value("stock"), value("quorate")];
@@ -61,9 +59,6 @@ export function rowsFor(workload: string) {
     if (maxRatio !== undefined) return row(`≤ ${maxRatio}×`, quorate / baseline <= maxRatio);
     if (min !== undefined) return row(`≥ ${formatValue(min, unit)}`, quorate >= min);
     if (max !== undefined) return row(`≤ ${formatValue(max, unit)}`, quorate <= max);
-    if (maxExcess !== undefined) {
-      return row(`≤ etcd + ${formatValue(maxExcess, unit)}`, quorate <= baseline + maxExcess);
-    }
     return row("", true);
   };
 }
@@ -80,7 +75,5 @@ export function round(value: number): number {
 
 export function formatValue(value: number, unit: string): string {
   if (Number.isNaN(value)) return "–";
-  // Only a time to recovery can be infinite.
-  if (value === Number.POSITIVE_INFINITY && unit === "s") return "not during the fault";
   return `${round(value).toLocaleString("en")}${unit === "×" || unit === "" ? "" : " "}${unit}`;
 }

@@ -1,5 +1,5 @@
 // Runs a load generator against a server and parses its output. The generator is etcd's `benchmark`
-// tool, the Go program in bench/load for workloads that it lacks, or h2load.
+// tool, or the Go program in bench/load for workloads that it lacks.
 
 import { spawn } from "node:child_process";
 import type { Bench } from "../analysis/rows.ts";
@@ -27,7 +27,7 @@ export async function runLoad(server: Pick<Server, "cpuSeconds">, load: Load): P
   const cpuBefore = server.cpuSeconds();
   const output = await capture(load.binary, load.args);
   const cpuSeconds = server.cpuSeconds() - cpuBefore;
-  const parsed = parseOutput(load, output);
+  const parsed = parseOutput(output);
   const requests = parsed.requests ?? load.requests;
   return { ...parsed, cpuMicros: (cpuSeconds / requests) * 1e6 };
 }
@@ -82,17 +82,8 @@ export async function alternateLoads(
 
 type Parsed = Omit<Result, "cpuMicros"> & { readonly requests?: number };
 
-function parseOutput({ binary }: Load, output: string): Parsed {
-  if (binary === "h2load") return parseH2load(output);
+function parseOutput(output: string): Parsed {
   return output.trimStart().startsWith("{") ? parseLoadJson(output) : parseBenchmark(output);
-}
-
-/** Only the throughput is parsed, because h2load does not report percentiles in every version. */
-function parseH2load(output: string): Parsed {
-  const rate = /finished in \S+ ([\d.]+) req\/s/.exec(output);
-  if (rate === null || !output.includes(" 0 failed,")) throw new Error(`h2load failed:\n${output}`);
-  const unknown = Number.NaN;
-  return { requestsPerSecond: Number(rate[1]), p50Ms: unknown, p99Ms: unknown, maxMs: unknown };
 }
 
 function parseLoadJson(output: string): Parsed {

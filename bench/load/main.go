@@ -13,7 +13,6 @@
 //	connect  open --rate TLS connections per second (connect.go)
 //	idle, behind, replay, expire     watch and lease workloads (watch.go)
 //	enable-auth, login, login-flood  authentication workloads (login.go)
-//	objects, churn                   a Kubernetes-like data set (scale.go)
 //	kube-update, kube-create, kube-list  the traffic of Kubernetes API servers (kubernetes.go)
 //	kube-mix                         their writes at fixed rates (mix.go)
 //	pods, list-pods, sustained       the same without pauses, with compactions and lists (sustained.go)
@@ -48,14 +47,13 @@ var (
 	rounds   = flag.Int("rounds", 1, "fill: number of writes per key")
 	valSize  = flag.Int("val-size", 256, "value size in bytes")
 	prefix   = flag.String("prefix", "/registry/fill/", "range, drain, count, kube-*: key prefix")
-	seconds  = flag.Float64("seconds", 5, "put, churn, kube-*: duration in seconds")
+	seconds  = flag.Float64("seconds", 5, "put, kube-*: duration in seconds")
 	streams  = flag.Int("streams", 1000, "idle: number of watch streams")
 	pause    = flag.Duration("pause", 100*time.Millisecond, "behind: delay after each response")
 	ttl      = flag.Int64("ttl", 20, "expire, renew: lease TTL in seconds")
-	rate     = flag.Int("rate", 1000, "connect, login-flood, churn, sustained, paced: operations per second")
+	rate     = flag.Int("rate", 1000, "connect, login-flood, sustained, paced: operations per second")
 	timeout  = flag.Duration("timeout", 2*time.Second, "paced: deadline of each request")
-	compact  = flag.Duration("compact", 0, "churn: compaction interval; 0 disables compaction")
-	listing  = flag.Bool("lists", false, "churn, sustained: list all objects concurrently")
+	listing  = flag.Bool("lists", false, "sustained: list all objects concurrently")
 	cacert   = flag.String("cacert", "", "CA certificate file; enables TLS")
 	cert     = flag.String("cert", "", "client certificate file")
 	key      = flag.String("key", "", "client key file")
@@ -98,12 +96,6 @@ func main() {
 		return
 	case "replay":
 		replay(connections[0])
-		return
-	case "objects":
-		writeObjects(connections)
-		return
-	case "churn":
-		churn(connections)
 		return
 	case "kube-update", "kube-create", "kube-list":
 		kubernetes(kind, connections)

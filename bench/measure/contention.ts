@@ -10,7 +10,6 @@ import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../../src/client/rpc/client.ts";
 import { startBackgroundProcess } from "../../test/support/background-process.ts";
-import type { Put } from "../analysis/recovery.ts";
 import { type Bench, type Row, rowsFor } from "../analysis/rows.ts";
 import { capture, median } from "../harness/loads.ts";
 import {
@@ -38,6 +37,12 @@ interface Target {
   load(...args: string[]): Promise<string>;
   /** Starts the load generator in the background. */
   start(...args: string[]): ReturnType<typeof startBackgroundProcess>;
+}
+
+/** One request of load/paced.go. */
+interface PacedPut {
+  readonly sentUnixMs: number;
+  readonly latencyMs: number;
 }
 
 interface Activity {
@@ -182,7 +187,7 @@ async function measure(target: Target, activities: readonly Activity[]): Promise
   const startUnixMs = Date.now();
   let firstEndUnixMs = Number.POSITIVE_INFINITY;
   let results: number[];
-  let puts: Put[];
+  let puts: PacedPut[];
   try {
     const run = async (activity: Activity): Promise<number> => {
       const rate = await activity.run(target);

@@ -1,6 +1,7 @@
-// Measures three members with mutual TLS under the writes of a Kubernetes cluster of 25,000 nodes.
-// The rates are from the scale report of NVIDIA's NVSentinel, which simulated that many nodes on
-// EKS. The sizes are typical of production clusters (NVIDIA/NVSentinel#1705, KEP-6264).
+// Measures three members with mutual TLS under the writes of a Kubernetes cluster of 5,000 nodes,
+// the largest size that Kubernetes supports. The rates are a fifth of those in the scale report of
+// NVIDIA's NVSentinel, which simulated 25,000 nodes on EKS, because the full rates overload etcd on
+// two cores. The sizes are typical of production clusters (NVIDIA/NVSentinel#1705, KEP-6264).
 
 import { type Bench, type Row, rowsFor } from "../analysis/rows.ts";
 import {
@@ -17,15 +18,15 @@ import { BenchCluster } from "../harness/cluster-servers.ts";
 import { median } from "../harness/loads.ts";
 import { type Certificate, KINDS, type ServerKind, withBothServers } from "../harness/servers.ts";
 
-const WORKLOAD = "Kubernetes with 25,000 nodes, mutual TLS";
+const WORKLOAD = "Kubernetes with 5,000 nodes, mutual TLS";
 /** About the number of resource types that an API server without CRDs watches. */
 const RESOURCE_TYPES = 60;
 
 const WRITTEN: readonly Resource[] = [
-  LEASES,
-  NODES,
-  { name: "pods", rate: 42, valueBytes: 10_000, objects: 2000 },
-  { name: "events", rate: 25, valueBytes: 1000, objects: 0 },
+  { ...LEASES, rate: 223, objects: 5000 },
+  { ...NODES, rate: 20 },
+  { name: "pods", rate: 8, valueBytes: 10_000, objects: 2000 },
+  { name: "events", rate: 5, valueBytes: 1000, objects: 0 },
 ];
 
 const ONLY_WATCHED = Array.from(

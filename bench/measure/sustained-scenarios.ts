@@ -32,8 +32,6 @@ type Measurement = readonly [metric: string, unit: string, value: number, target
 export interface Outcome {
   /** The primary metric comes first. */
   readonly measurements: readonly Measurement[];
-  /** Set if the periods belong in the chart. */
-  readonly plotted?: readonly Period[];
 }
 
 export interface Scenario {
@@ -366,7 +364,7 @@ async function measureUnlimited(
   }
   const throughput = mean(column(steady, "rate"));
   measurements.push(["throughput, required minimum", "updates/s", throughput, { minRatio: 1 }]);
-  return { measurements, plotted: periods };
+  return { measurements };
 }
 
 /**

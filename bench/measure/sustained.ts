@@ -9,8 +9,7 @@ import { mkdtempSync, statfsSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { Cgroup } from "../../test/support/cgroups.ts";
-import { type Bench, formatValue, type Row, rowsFor } from "../analysis/rows.ts";
-import { durationText, savePeriods } from "../analysis/sustained-chart.ts";
+import { type Bench, formatValue, type Row, round, rowsFor } from "../analysis/rows.ts";
 import { BenchCluster } from "../harness/cluster-servers.ts";
 import { type Certificate, KINDS, type ServerKind, untilIdle } from "../harness/servers.ts";
 import { LoadedCluster } from "../harness/sustained-cluster.ts";
@@ -64,8 +63,6 @@ export async function* measureSustained(
       }
       const { stock, quorate } = outcomes;
       if (quorate === undefined) continue;
-      if (quorate.plotted)
-        savePeriods(name, { stock: stock?.plotted ?? [], quorate: quorate.plotted });
       const rows = toRows(selection, quorate, stock);
       printVerdict(name, rows);
       yield rows.map((row) => ({ ...row, group: `sustained ${name}` }));
@@ -225,4 +222,8 @@ function printVerdict(name: string, rows: readonly Row[]): void {
     const values = `${formatValue(quorate, unit)}${etcd}, target ${target}`;
     process.stderr.write(`  ${missesTarget ? "MISSED" : "met   "} ${name}: ${metric} ${values}\n`);
   }
+}
+
+function durationText(seconds: number): string {
+  return seconds < 120 ? `${seconds} s` : `${round(seconds / 60)} min`;
 }
