@@ -139,7 +139,7 @@ class MemberSection {
     "snapshot-count",
     uint64,
     10_000,
-    "Number of applied entries between Raft snapshots.",
+    "Number of applied entries between Raft snapshots. 256 MiB of WAL also triggers one.",
   );
   readonly tickMs: MemberFlag<number> = flag(
     "heartbeat-interval",
@@ -170,7 +170,7 @@ class MemberSection {
     "initial-election-tick-advance",
     bool,
     true,
-    "Start the first election after one heartbeat interval instead of a full election timeout.",
+    "Shorten the first election timeout, once two peers are connected.",
   );
   readonly listenPeerUrls: ServerFlag<readonly EtcdUrl[]> = flag(
     "listen-peer-urls",
@@ -200,7 +200,7 @@ class MemberSection {
     "max-wals",
     uint,
     5,
-    "Number of WAL segments to keep; 0 keeps all.",
+    "Number of WAL segments to keep, unless more are still needed; 0 keeps all.",
   );
   readonly memoryMlock: ServerFlag<boolean> = flag(
     "memory-mlock",
@@ -212,7 +212,7 @@ class MemberSection {
     "quota-backend-bytes",
     int64,
     0,
-    "Backend quota, above which writes are rejected. 0 means 2 GiB; a negative value disables it.",
+    "Quota for live data, or for the database file unless --auto-maintenance is on. 0 means 2 GiB; a negative value disables it.",
   );
   readonly freelistType: ServerFlag<string> = flag(
     "backend-bbolt-freelist-type",
@@ -224,7 +224,7 @@ class MemberSection {
     "backend-batch-interval",
     duration,
     0,
-    "Maximum time between backend commits; 0 means 100ms.",
+    "Maximum time between backend commits; 0 means 100ms, or 5s under low load.",
     (ms) => ms || 100,
   );
   readonly backendBatchLimit: MemberFlag<number> = flag(
@@ -250,7 +250,7 @@ class MemberSection {
     "max-concurrent-streams",
     uint32,
     0xffff_ffff,
-    "Maximum number of concurrent gRPC streams per connection.",
+    "Maximum number of concurrent gRPC streams per connection. Capped at 65536.",
   );
   readonly grpcKeepaliveMinTimeMs: ServerFlag<number> = flag(
     "grpc-keepalive-min-time",
@@ -280,13 +280,13 @@ class MemberSection {
     "socket-reuse-address",
     bool,
     false,
-    "Set SO_REUSEADDR on listeners, so that they can bind a port in TIME_WAIT.",
+    "No effect, because listeners always set SO_REUSEADDR.",
   );
   readonly enableGrpcGateway: ServerFlag<boolean> = flag(
     "enable-grpc-gateway",
     bool,
     true,
-    "Also serve the API as JSON over HTTP.",
+    "Also serve the API as JSON over HTTP. The console needs it.",
   );
   readonly raftReadTimeoutMs: ServerFlag<number> = flag(
     "raft-read-timeout",
@@ -345,7 +345,7 @@ class LoggingSection {
     "log-rotation-config-json",
     text,
     '{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}',
-    "Log rotation settings: maxsize in MB, maxage in days and maxbackups; 0 means no limit.",
+    "Log rotation settings: maxsize in MiB (0 means 100), maxage in days and maxbackups (0 means no limit).",
   );
   readonly warningUnaryRequestMs: MemberFlag<number> = flag(
     "warning-unary-request-duration",
@@ -381,7 +381,7 @@ class FeatureSection {
     "compaction-sleep-interval",
     duration,
     0,
-    "Minimum pause between compaction batches; 0 means that compaction is paced by need.",
+    "Minimum pause between batches of a compaction that is not urgent; 0 means that compaction is paced by need.",
   );
   readonly watchProgressNotifyMs: MemberFlag<number> = flag(
     "watch-progress-notify-interval",
@@ -525,7 +525,7 @@ class ClusterSection {
     "auto-compaction-retention",
     text,
     "0",
-    "History to retain when auto-compacting; 0 disables auto-compaction.",
+    "History to retain, as long as it fits. With 0, only auto-maintenance compacts automatically.",
   );
   readonly autoCompactionMode: ServerFlag<string> = flag(
     "auto-compaction-mode",
@@ -713,7 +713,7 @@ class AuthSection {
     "auth-token-ttl",
     uint,
     300,
-    "Lifetime of a simple token in seconds.",
+    "Seconds after its last use at which a simple token expires.",
   );
   readonly rootPasswordFile: ServerFlag<string> = flag(
     "root-password-file",
@@ -740,13 +740,13 @@ class ClientTlsFlags {
     "client-cert-auth",
     bool,
     false,
-    "Require clients to present a valid certificate.",
+    "Require a valid client certificate, whose common name can identify the user.",
   );
   readonly clientCertFile: ServerFlag<string> = flag(
     "client-cert-file",
     text,
     "",
-    "Client certificate for the member's connections to itself.",
+    "Client certificate for 'etcd validate --migration'. A member does not connect to itself.",
   );
   readonly clientKeyFile: ServerFlag<string> = flag(
     "client-key-file",
@@ -770,7 +770,7 @@ class ClientTlsFlags {
     "trusted-ca-file",
     text,
     "",
-    "CA bundle for verifying client certificates.",
+    "CA bundle for verifying client certificates, which it makes mandatory.",
   );
   readonly autoTls: ServerFlag<boolean> = flag(
     "auto-tls",
@@ -831,7 +831,7 @@ class PeerTlsFlags {
     "peer-trusted-ca-file",
     text,
     "",
-    "CA bundle for verifying peer certificates.",
+    "CA bundle for verifying peer certificates, which it makes mandatory.",
   );
   readonly allowedCns: ServerFlag<readonly string[]> = flag(
     "peer-cert-allowed-cn",
@@ -927,7 +927,7 @@ class SecuritySection {
     "audit-log",
     text,
     "",
-    "Path to the audit log, which records every request. Default: disabled.",
+    "Path to the audit log, which records every request except health checks. Default: disabled.",
   );
   readonly console: ServerFlag<"off" | "read" | "write"> = flag(
     "console",
