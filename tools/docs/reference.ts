@@ -150,11 +150,12 @@ function flagsPage(): string[] {
 async function commandBlocks<Context>(path: CommandPath<Context>): Promise<string[]> {
   const { name, usage, summary, badge, long, example, flags, children } = await commandHelp(path);
   const rows: string[][] = [];
+  const index: string[] = [];
   const sections: string[] = [];
   for (const child of children) {
     const help = await commandHelp([...path, child]);
     const hasDetails = help.long || help.example || help.flags.length + help.children.length > 0;
-    if (path.length === 1) rows.push([link(child.name, help.name), prose(child.short)]);
+    if (path.length === 1) index.push(link(child.name, help.name));
     if (path.length === 1 || hasDetails) sections.push(...(await commandBlocks([...path, child])));
     else rows.push([code(help.usage), help.summary + help.badge]);
   }
@@ -165,6 +166,7 @@ async function commandBlocks<Context>(path: CommandPath<Context>): Promise<strin
     // As in the help output, a long description replaces the summary.
     ((long ? "" : summary) + badge).trim(),
     text && fenced(text),
+    index.join(", "),
     table(["Command", "Description"], rows),
     flagTable(flags),
     ...sections,
