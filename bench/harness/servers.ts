@@ -144,7 +144,7 @@ export async function untilIdle(server: Pick<Server, "cpuSeconds">): Promise<voi
 }
 
 /** Spawns a single-member cluster without waiting for it. `options.flags` override the defaults. */
-export function spawnServer(options: ServerOptions, directory: string): MemberProcess {
+function spawnServer(options: ServerOptions, directory: string): MemberProcess {
   const { kind, binaries, port, tls, flags = [], preload } = options;
   const endpoint = `127.0.0.1:${port}`;
   const clientUrl = `${tls === undefined ? "http" : "https"}://${endpoint}`;

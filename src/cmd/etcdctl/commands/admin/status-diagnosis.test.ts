@@ -26,7 +26,7 @@ test("a leader that has not yet noticed its isolation does not overrule its foll
 test("a partial migration from 3.4 hides the outage that it causes, but not a full database", () => {
   const response = responseOf(1n, 2n);
   const codes = ["incompatible-versions", "member-unreachable", "no-space"] as const;
-  response.report!.problems = codes.map((code) => newProblem(code, { summary: code }));
+  response.report!.problems = codes.map((code) => newProblem(code, { summary: code, details: [] }));
   assert.deepEqual(
     diagnose([response]).problems.map(({ code }) => code),
     ["incompatible-versions", "no-space"],
