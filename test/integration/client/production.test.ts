@@ -31,8 +31,13 @@ test("watches share one stream, and each receives only its own changes", async (
       break;
     }
   }
+  // A slow host can make the client reconnect, and a watch resumes only while it is being read.
+  const reading = (async () => {
+    for await (const { value } of watches[0]!) assert.equal(value, "value 0");
+  })();
   await until(async () => (await watchers()) === 1, atIntervals);
   watches[0]!.close();
+  await reading;
   await until(async () => (await watchStreams()) === 0, atIntervals);
   assert.equal(streams, 1);
 });
