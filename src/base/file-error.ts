@@ -36,12 +36,11 @@ export function systemErrorText(error: unknown): string | undefined {
 
 /**
  * Reports whether a read has failed with EIO, as it does for a bad sector, and for a checksum error
- * on btrfs or ZFS. It goes by the text, because an error from a worker thread has no code.
+ * on btrfs or ZFS.
  */
 export function isMediaError(error: unknown): error is Error {
-  return (
-    error instanceof Error && /^read .*: input\/output error$|^EIO: .*, read\b/.test(error.message)
-  );
+  const { code, syscall } = error instanceof Error ? (error as NodeJS.ErrnoException) : {};
+  return code === "EIO" && syscall === "read";
 }
 
 /** Formats an error: `open x.db: no such file or directory` */
@@ -53,11 +52,13 @@ export function fileErrorText(operation: string, path: string, error: unknown): 
 export class FileError extends Error {
   override readonly name: string = "FileError";
   readonly code: string | undefined;
+  readonly syscall: string;
   readonly path: string;
 
   constructor(operation: string, path: string, cause: unknown) {
     super(fileErrorText(operation, path, cause), { cause });
     this.code = (cause as { code?: string }).code;
+    this.syscall = operation;
     this.path = path;
   }
 }

@@ -93,7 +93,8 @@ export function* runBulkJob<Args, Result, Message extends object = never, Reply 
       const bytes: number = batch.bytes;
       const end: Batch["end"] = batch.end;
       if (end.kind === "returned") return end.result as Result;
-      if (end.kind === "threw") throw end.isCorruption ? asCorruption(end.error) : end.error;
+      if (end.kind === "threw")
+        throw end.isCorruption ? asCorruption(end.error) : Object.assign(end.error, end.errno);
       const reply: unknown =
         end.kind === "message" ? yield* replyTo(end.message as Message, options) : null;
       // Messages and cache misses end a batch early.
@@ -157,7 +158,13 @@ export interface Batch {
     | { readonly kind: "full" | "missed" }
     | { readonly kind: "message"; readonly message: object }
     | { readonly kind: "returned"; readonly result: unknown }
-    | { readonly kind: "threw"; readonly error: Error; readonly isCorruption: boolean };
+    | {
+        readonly kind: "threw";
+        readonly error: Error;
+        readonly isCorruption: boolean;
+        /** The fields of a system error, which a copy between threads drops. */
+        readonly errno?: object;
+      };
 }
 
 /** Steps a job's generator, on either thread. As a `Job`, it is done at the end of each batch. */
@@ -200,7 +207,13 @@ export class BulkRun implements Job {
       return undefined;
     } catch (error) {
       const isCorruption = error instanceof CorruptionError;
-      return { kind: "threw", error: error as Error, isCorruption };
+      const { code, syscall } = error as NodeJS.ErrnoException;
+      return {
+        kind: "threw",
+        error: error as Error,
+        isCorruption,
+        errno: syscall ? { code, syscall } : {},
+      };
     }
   }
 }
