@@ -259,7 +259,7 @@ export class State {
     const forRaft = error === null ? change : { ...change, nodeId: 0n };
     this.records.setConfState(encodeConfState(applyToRaft(forRaft)));
     if (error === null) this.members.apply(change);
-    this.records.setApplied(index, term);
+    this.records.setApplied(index, term, this.mvcc.checksums.sum);
     return { index, ...ids, error, isReplay: false, change: forRaft };
   }
 

@@ -275,8 +275,17 @@ export class Backend {
   }
 
   /** Marks the end of a raft entry. All changes since the previous call belong to that entry. */
-  setApplied(index: number, term: number): void {
+  setApplied(index: number, term: number, liveChecksum = 0): void {
+    this.#queue.liveChecksum = liveChecksum;
     this.#queue.setApplied(index, term);
+  }
+
+  /**
+   * The sum of the live keys' checksums that was last passed to `setApplied`, or 0 if unknown.
+   * Each commit stores it, so that a startup that reads only some records can verify them.
+   */
+  get liveChecksum(): number {
+    return this.#queue.liveChecksum;
   }
 
   /** Like `setApplied`, but may rewind. For a database that starts at a new log position. */

@@ -84,6 +84,8 @@ export class CommitQueue {
   #lastRevision = 0;
   /** The ID of the index checkpoint, or 0. See `Backend.checkpointId`. */
   checkpointId = 0;
+  /** See `Backend.liveChecksum`. */
+  liveChecksum = 0;
   checksums!: RunningChecksums;
   #isCommitting = false;
   /** Set by `close` in the failed state: called when no more writes are in flight. */
@@ -104,7 +106,7 @@ export class CommitQueue {
 
   /** Loads the state of `store` and starts an empty batch. */
   #load(store: Store): void {
-    const { missingBuckets, appliedIndex, term, lastRevision, checkpointId } =
+    const { missingBuckets, appliedIndex, term, lastRevision, checkpointId, liveChecksum } =
       readStoreSummary(store);
     this.checksums = new RunningChecksums(store.db.view, /* hasNoRecords */ lastRevision === 0);
     this.#store = store;
@@ -114,6 +116,7 @@ export class CommitQueue {
     this.#hasAppliedSinceLoad = false;
     this.#lastRevision = lastRevision;
     this.checkpointId = checkpointId;
+    this.liveChecksum = liveChecksum;
     this.#openBatch = this.#newBatch();
     this.#openBatch.mustCommit = missingBuckets.length > 0;
     this.#batches = [this.#openBatch];
@@ -365,6 +368,7 @@ export class CommitQueue {
     // The hint stores values that speed up the next startup.
     const hint = encodeCommitHint({
       checkpointId: this.checkpointId,
+      liveChecksum: this.liveChecksum,
       txid: db.view.meta.txid + 1,
       freePageCount: db.freelist.hasPageCount ? db.freelist.unusedPageCount : 0,
       appliedIndex: batch.appliedIndex,

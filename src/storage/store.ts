@@ -414,6 +414,8 @@ interface StoreSummary {
    * or 0. See `Backend.checkpointId`.
    */
   readonly checkpointId: number;
+  /** See `Backend.liveChecksum`. */
+  readonly liveChecksum: number;
 }
 
 export function readStoreSummary(store: Store): StoreSummary {
@@ -426,6 +428,7 @@ export function readStoreSummary(store: Store): StoreSummary {
     term: numberAt(MetaKey.term),
     lastRevision: readLastMainRevision(store),
     checkpointId: readCommitHint(store.db)?.checkpointId ?? 0,
+    liveChecksum: readCommitHint(store.db)?.liveChecksum ?? 0,
   };
 }
 
@@ -455,16 +458,20 @@ function readLastMainRevision(store: Store): number {
 // valid only if their txid matches the meta page's. etcd's defragmentation resets the txid, which
 // can then reach the same value again, so the applied index must match too.
 
-interface CommitHint {
-  /** See `StoreSummary.checkpointId`. */
-  readonly checkpointId: number;
+interface CommitHint extends Pick<StoreSummary, "checkpointId" | "liveChecksum"> {
   readonly txid: number;
   /** The number of free pages as of the previous commit, or 0 if it was unknown. */
   readonly freePageCount: number;
   readonly appliedIndex: number;
 }
 
-const HINT_FIELDS = ["checkpointId", "txid", "freePageCount", "appliedIndex"] as const;
+const HINT_FIELDS = [
+  "checkpointId",
+  "txid",
+  "freePageCount",
+  "appliedIndex",
+  "liveChecksum",
+] as const;
 const HINT_FIELD_BYTES = 8;
 
 export function encodeCommitHint(hint: CommitHint): Uint8Array {
@@ -482,10 +489,8 @@ function readCommitHint({ view }: Db): CommitHint | undefined {
   const meta = view.bucket(Bucket.meta);
   const bytes = meta?.get(MetaKey.commitHint);
   if (bytes?.length !== HINT_FIELDS.length * HINT_FIELD_BYTES) return undefined;
-  const [checkpointId, txid, freePageCount, appliedIndex] = HINT_FIELDS.map((_, i) => {
-    return readUint64(bytes, i * HINT_FIELD_BYTES);
-  });
+  const fields = HINT_FIELDS.map((name, at) => [name, readUint64(bytes, at * HINT_FIELD_BYTES)]);
+  const hint: CommitHint = Object.fromEntries(fields);
   const storedIndex = readUint64(meta?.get(MetaKey.consistentIndex) ?? new Uint8Array(8));
-  if (txid !== view.meta.txid || appliedIndex !== storedIndex) return undefined;
-  return { checkpointId: checkpointId!, txid, freePageCount: freePageCount!, appliedIndex };
+  return hint.txid === view.meta.txid && hint.appliedIndex === storedIndex ? hint : undefined;
 }

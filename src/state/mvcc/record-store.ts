@@ -83,8 +83,8 @@ export interface RecordStore {
    * committed to the database atomically.
    */
   holdBatch(): void;
-  /** Records the applied log position in the same batch as the entry's writes. */
-  setApplied(index: number, term: number): void;
+  /** Records the applied log position and `LiveChecksums.sum` in the batch of the entry's writes. */
+  setApplied(index: number, term: number, liveChecksum?: number): void;
   setConfState(json: Uint8Array): void;
   readonly appliedIndex: number;
   readonly sizeBytes: number;

@@ -4,7 +4,7 @@
 import { EventEmitter } from "node:events";
 import { InvariantError } from "../../../src/base/assert.ts";
 import { CorruptionError } from "../../../src/base/corruption-error.ts";
-import type { Logger } from "../../../src/base/log.ts";
+import type { Fields, Logger } from "../../../src/base/log.ts";
 import { isProgrammingError } from "../../../src/io/task.ts";
 import type { Entry } from "../../../src/raft/ready.ts";
 import { EntryType } from "../../../src/raft/ready.ts";
@@ -261,8 +261,15 @@ export class SimCluster implements NodeObserver {
   // --- NodeObserver
 
   depsFor(node: SimNode, io: ProcessIo): HostDeps {
-    const writer = (level: string) => (message: string, fields?: object) =>
+    const writer = (level: string) => (message: string, fields?: Fields) => {
       this.logged(node, level, message, fields);
+      // Startup falls back to reading all records, which would hide a bug in the checkpoints.
+      const isMismatch =
+        message.startsWith("failed to load the index checkpoint") &&
+        `${fields?.["error"]}`.includes("stored checksum");
+      if (isMismatch && node !== this.corrupted && node !== this.victim)
+        this.fail(new Violation("an index checkpoint matches its database", `m${node.number}`));
+    };
     const log: Logger = {
       debug() {},
       info: writer("info"),
@@ -286,9 +293,6 @@ export class SimCluster implements NodeObserver {
       return `m${node.number} has revision ${member.status.revision} at ${entry.index}, not ${expected}`;
     });
     if (this.divergence.observe(node)) return;
-    // A startup from an index checkpoint reads the newer records unverified, so a corrupted one
-    // changes the checksum until the first scrub finds it.
-    if (node === this.corrupted && member.scrubber.lastCompletedMs === 0) return;
     const value = member.mvcc.checksums.sum;
     const first = this.#checksums.get(entry.index) ?? value;
     this.#checksums.set(entry.index, first);

@@ -6,8 +6,13 @@ import { SEED } from "../../support/seed.ts";
 import { DamageSimulation } from "./simulation.ts";
 
 const SEED_COUNT = Number(process.env["DAMAGE_SEEDS"] ?? 4);
+/** The member starts from an index checkpoint, and a later record is damaged. */
+const REGRESSION_SEEDS = [950491739, 950491971];
 
-for (let seed = SEED; seed < SEED + SEED_COUNT; seed++) {
+for (const seed of [
+  ...REGRESSION_SEEDS,
+  ...Array.from({ length: SEED_COUNT }, (_, at) => SEED + at),
+]) {
   test(`seed ${seed}`, (t) => {
     if (seed % 2 === 1) setLimits({ seed });
     t.after(() => void setLimits());
