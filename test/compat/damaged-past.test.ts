@@ -34,9 +34,11 @@ import { etcdBinary } from "../../tools/stock.ts";
 import { SimRandom } from "../simulation/sim-random.ts";
 import { type Image, writeImage } from "../support/damage/images.ts";
 import { createPast, type Past } from "../support/damage/past.ts";
+import { FAST_FLAGS } from "../support/damage/writer.ts";
 import { MemoryConsole } from "../support/fake-etcdctl.ts";
 import { ROOT_LOGIN } from "../support/large-fixture.ts";
-import { OUR_ETCD } from "../support/member-process.ts";
+import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
+import { freePorts } from "../support/ports.ts";
 import { scaled, variants } from "../support/scale.ts";
 import { SEED } from "../support/seed.ts";
 import { temporaryDirectory } from "../support/temporary-directory.ts";
@@ -269,6 +271,22 @@ function check(
       "the loss is understated",
     );
   assert.ok(revision > truth.revision, "the revision has gone backward");
+}
+
+for (const version of VERSIONS) {
+  test(`like etcd ${version}, a member replays that version's complete WAL into a missing database`, async () => {
+    const [dataDir, ports] = [`${root}/missing-${version}`, await freePorts()];
+    const key = Buffer.from("key");
+    for (const [round, program] of [etcdBinary(version), etcdBinary(version), OUR_ETCD].entries()) {
+      rmSync(`${dataDir}/member/${DB}`, { force: true });
+      const member = await MemberProcess.start(program, dataDir, ports, FAST_FLAGS);
+      const { kv } = member.client;
+      const { header } = await kv
+        .txn({ success: [{ requestPut: { key } }] })
+        .finally(() => member.stop());
+      assert.equal(header!.revision, 2 + round);
+    }
+  });
 }
 
 let foreignBackups = root;

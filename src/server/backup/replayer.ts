@@ -195,7 +195,8 @@ export class Replayer {
 
 /**
  * Applies an entry outside a running member, including any compaction that it starts. If a commit
- * fails, the backend calls its `onFatal` and the task never ends. Returns true if the request fails.
+ * fails, the backend calls its `onFatal` and the task never ends.
+ * @returns true if the request has failed
  * @throws Error if the entry cannot be applied; the state is then unusable
  */
 export function* applyOffline(state: State, backend: Backend, entry: WalEntry): Task<boolean> {

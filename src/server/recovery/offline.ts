@@ -30,7 +30,6 @@ import {
   makeDirectoryDurably,
   memberPaths,
 } from "../../storage/data-dir.ts";
-import { checkDiskSpace } from "../../storage/disk-space.ts";
 import { Records } from "../../storage/local-record-table.ts";
 import { LocalRecords } from "../../storage/local-records.ts";
 import {
@@ -58,7 +57,7 @@ import { unlessDamaged } from "./inspect/damaged-reads.ts";
 import { type Inspection, inspect } from "./inspect/inspection.ts";
 import { isForeign, type Plan, planFor } from "./judge/plan.ts";
 import { CONFIRMED, unknownIf } from "./judge/verdict.ts";
-import { copyMemberData, memberDataBytes, oldDataPath, partialCopyPath } from "./old-data.ts";
+import { copyMemberData, oldDataPath, partialCopyPath } from "./old-data.ts";
 import { rebuild } from "./rebuild/rebuild.ts";
 import { otherHistoryError } from "./rebuild/salvage.ts";
 import { commit, currentRevision, type RebuildDeps, withBackend } from "./rebuild/scratch.ts";
@@ -378,15 +377,8 @@ export class Recovery {
     const memberId = plan.self.id;
     const records = localRecordsOf(disk, this.#options);
     const snapshot = { index, term, confState: { ...NO_CONF_STATE, voters: [memberId] } };
-    if (!plan.isRepeat) {
-      const totalBytes = disk.exists(plan.oldDataPath) ? 0 : memberDataBytes(disk, this.#options);
-      checkDiskSpace(disk, snap, "the recovery", totalBytes, /* reserved */ 0);
-      let copiedBytes = 0;
-      yield* copyMemberData(inspection.disk, this.#options, plan.oldDataPath, (bytes) => {
-        copiedBytes += bytes;
-        onProgress?.(copiedBytes, totalBytes, "copying the old data");
-      });
-    }
+    if (!plan.isRepeat)
+      yield* copyMemberData(inspection.disk, this.#options, plan.oldDataPath, onProgress);
     // The member ignores these two files until the WAL names them.
     const receivedPath = `${snap}/${snapshotDbFileName(index)}`;
     disk.rename(this.#scratchPath, receivedPath);

@@ -1,10 +1,11 @@
 // Keeps a member's data from before `etcdutl recover`, as a directory that can take the place of
 // `member/`. It includes the WAL even if the member has a --wal-dir.
 
-import { type Disk, fileSizeBytes, removeQuietly } from "../../io/io.ts";
+import { type Disk, fileSizeBytes } from "../../io/io.ts";
 import type { Task } from "../../io/task.ts";
 import { type DataDirOptions, memberPaths } from "../../storage/data-dir.ts";
-import { copyFile } from "./rebuild/scratch.ts";
+import { checkDiskSpace } from "../../storage/disk-space.ts";
+import { copyFile, type RebuildDeps } from "./rebuild/scratch.ts";
 
 /** Matches the name of a copy in the data directory. */
 export const OLD_DATA_NAME: RegExp = /^member\.before-recovery-\d+-\d+$/;
@@ -14,14 +15,9 @@ export function oldDataPath(options: DataDirOptions, term: number, lastIndex: nu
   return `${memberPaths(options).member}.before-recovery-${term}-${lastIndex}`;
 }
 
-/** Returns the directory that an interrupted `copyMemberData` leaves behind. */
+/** Returns the directory that the caller must remove before and after `copyMemberData`. */
 export function partialCopyPath(options: DataDirOptions): string {
   return `${memberPaths(options).member}.before-recovery.tmp`;
-}
-
-/** Returns an upper bound of the space that `copyMemberData` needs. */
-export function memberDataBytes(disk: Disk, options: DataDirOptions): number {
-  return listFiles(disk, options).reduce((sum, { path }) => sum + fileSizeBytes(disk, path), 0);
 }
 
 /** Creates `target` atomically and durably, unless it exists. @throws an I/O error */
@@ -29,25 +25,25 @@ export function* copyMemberData(
   disk: Disk,
   options: DataDirOptions,
   target: string,
-  onCopied: (bytes: number) => void,
+  onProgress: RebuildDeps["onProgress"],
 ): Task {
   const temporary = partialCopyPath(options);
   const directories = [temporary, `${temporary}/snap`, `${temporary}/wal`];
-  try {
-    disk.remove(temporary);
-    if (!disk.exists(target)) {
-      for (const directory of directories) disk.makeDirectory(directory);
-      for (const { path, name } of listFiles(disk, options)) {
-        yield* copyFile(disk, path, `${temporary}/${name}`, { onCopied });
-      }
-      for (const directory of directories) disk.syncDirectory(directory);
-      disk.rename(temporary, target);
+  if (!disk.exists(target)) {
+    const files = listFiles(disk, options);
+    const totalBytes = files.reduce((sum, { path }) => sum + fileSizeBytes(disk, path), 0);
+    checkDiskSpace(disk, options.dataDir, "the recovery", totalBytes, /* reserved */ 0);
+    let doneBytes = 0;
+    const onCopied = (bytes: number) =>
+      onProgress?.((doneBytes += bytes), totalBytes, "copying the old data");
+    for (const directory of directories) disk.makeDirectory(directory);
+    for (const { path, name } of files) {
+      yield* copyFile(disk, path, `${temporary}/${name}`, { onCopied });
     }
-    disk.syncDirectory(options.dataDir);
-  } catch (error) {
-    removeQuietly(disk, temporary);
-    throw error;
+    for (const directory of directories) disk.syncDirectory(directory);
+    disk.rename(temporary, target);
   }
+  disk.syncDirectory(options.dataDir);
 }
 
 /** `name` is the file's path within the copy. */

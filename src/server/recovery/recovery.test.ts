@@ -4,11 +4,13 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
+import { replaceFile } from "../../../test/simulation/content-of.ts";
 import { DATABASE, readFile } from "../../../test/simulation/corruption.ts";
 import { imageOf, segmentsOf } from "../../../test/simulation/damage/faults.ts";
 import { backupOf, restoreMember, runRecover } from "../../../test/simulation/restoring.ts";
 import type { SimFile } from "../../../test/simulation/sim-disk.ts";
 import { TestCluster } from "../../../test/simulation/test-cluster.ts";
+import { overrideLimits } from "../../../test/support/override-limits.ts";
 import { InvariantError } from "../../base/assert.ts";
 import { reportText } from "../../cmd/etcdutl/recovery-report.ts";
 import { encodeAuthUserGrantRoleRequest } from "../../wire/generated/messages/rpc-auth.ts";
@@ -85,13 +87,6 @@ function stoppedWithoutDatabase(prefix: string, snapshotCount: number): TestClus
   return cluster;
 }
 
-function replaceFile(cluster: TestCluster, path: string, bytes: Uint8Array): void {
-  cluster.diskOf(1).remove(path);
-  const file = cluster.diskOf(1).open(path, { mode: "create" });
-  file.writeBlocking(bytes, 0);
-  file.close();
-}
-
 test("a WAL that has lost its last segment is not taken for complete", async () => {
   const cluster = stoppedWithoutDatabase("k", 1000);
   cluster.diskOf(1).remove(segmentsOf(imageOf(cluster.diskOf(1))).at(-1)!);
@@ -101,7 +96,7 @@ test("a WAL that has lost its last segment is not taken for complete", async () 
 test("a segment from another cluster with the same IDs is not replayed automatically", async () => {
   const [cluster, other] = [stoppedWithoutDatabase("a", 50), stoppedWithoutDatabase("b", 50)];
   const path = segmentsOf(imageOf(other.diskOf(1)))[0]!;
-  replaceFile(cluster, path, readFile(other.diskOf(1), path));
+  replaceFile(cluster.diskOf(1), path, readFile(other.diskOf(1), path));
   assert.match(await startupError(cluster), /do not continue each other/);
 });
 
@@ -111,7 +106,7 @@ test("a restore without --wal-dir is not undone even if its database is destroye
   cluster.stop(1);
   cluster.diskOf(1).remove("/data");
   restoreMember(cluster.world, cluster.node(1).machine, backupOf(20), cluster.optionsOf(1));
-  replaceFile(cluster, DATABASE, readFile(cluster.diskOf(1), DATABASE).slice(0, 8192));
+  replaceFile(cluster.diskOf(1), DATABASE, readFile(cluster.diskOf(1), DATABASE).slice(0, 8192));
   assert.match(await startupError(cluster), /a second WAL/);
 });
 
@@ -122,8 +117,8 @@ test("a WAL that was left behind by a move to --wal-dir does not prevent a verif
   const disk = cluster.diskOf(1);
   disk.makeDirectory("/data/member/wal");
   for (const name of disk.list("/wal"))
-    replaceFile(cluster, `/data/member/wal/${name}`, readFile(disk, `/wal/${name}`));
-  replaceFile(cluster, DATABASE, readFile(disk, DATABASE).fill(0, 0, 8192));
+    replaceFile(cluster.diskOf(1), `/data/member/wal/${name}`, readFile(disk, `/wal/${name}`));
+  replaceFile(cluster.diskOf(1), DATABASE, readFile(disk, DATABASE).fill(0, 0, 8192));
   assert.equal(await startupError(cluster), "");
   assert.equal(cluster.read(cluster.member(1), "k/14"), valueFor("k/14"));
 });
@@ -131,7 +126,7 @@ test("a WAL that was left behind by a move to --wal-dir does not prevent a verif
 function replaceInDatabase(cluster: TestCluster, from: string, to: string): void {
   const text = Buffer.from(readFile(cluster.diskOf(1), DATABASE)).toString("latin1");
   assert.ok(text.includes(from));
-  replaceFile(cluster, DATABASE, Buffer.from(text.replaceAll(from, to), "latin1"));
+  replaceFile(cluster.diskOf(1), DATABASE, Buffer.from(text.replaceAll(from, to), "latin1"));
 }
 
 test("users that fail their checksum do not authorize denied requests", async () => {
@@ -246,4 +241,18 @@ test("an unreadable block is not taken for the end of the WAL", async () => {
   spoil(cluster, segmentsOf(imageOf(cluster.diskOf(1))).at(-1)!, "k/29");
   assert.match(await startupError(cluster), /last records may be lost.*etcdutl recover/);
   assert.equal((await runRecover(cluster, 1)).report.verdict, "inexact");
+});
+
+test("a damaged record after the index checkpoint is not served", async () => {
+  overrideLimits({ MAX_STARTUP_READ_BYTES: 1 });
+  const options = { scrubIntervalMs: 0, backendBatchIntervalMs: 10 };
+  const cluster = TestCluster.started({ size: 1, options });
+  write(cluster, "old", 3);
+  assert.ok(cluster.until(() => cluster.member(1).backend.checkpointId !== 0));
+  write(cluster, "new", 1);
+  cluster.world.runFor(100);
+  cluster.kill(1);
+  replaceInDatabase(cluster, "<new/0>", "<new/1>");
+  assert.equal(await startupError(cluster), "");
+  assert.equal(cluster.read(cluster.member(1), "new/0"), valueFor("new/0"));
 });

@@ -83,7 +83,7 @@ export interface RecordStore {
    * committed to the database atomically.
    */
   holdBatch(): void;
-  /** Records the applied log position and `LiveChecksums.sum` in the batch of the entry's writes. */
+  /** Records the applied log position and `LiveChecksums.sum` together with the entry's writes. */
   setApplied(index: number, term: number, liveChecksum?: number): void;
   setConfState(json: Uint8Array): void;
   readonly appliedIndex: number;

@@ -20,6 +20,8 @@ import { within } from "../until.ts";
 import { cutPower, type Image, mutate, writeImage } from "./images.ts";
 import type { Writer } from "./writer.ts";
 
+const MAX_LOST_SHARE = 0.15;
+
 /** Returns the plan and the recovered keys. Fails unless `doctor` finds the result healthy. */
 export async function recoverImage(
   image: Image,
@@ -81,6 +83,9 @@ export async function fuzzOnce(
   if (report.verdict === "exact")
     assert.deepEqual(writer.wrongKeys(found, revision, revision), [], "it is not exact");
   if (isCut) assert.deepEqual(writer.unreportedKeys(found, durable, report), []);
+  // A gap excuses any loss, so there is also a floor. A cut harms only rewritten pages.
+  const lost = isCut ? writer.wrongKeys(found, durable) : [];
+  assert.ok(lost.length <= MAX_LOST_SHARE * found.size, `too little was recovered: ${lost}`);
   // Only a loss at the very end can leave no trace, so the report must be right up to its last gap.
   const accounted = Math.min(writer.revision, report.gaps.at(-1)?.to ?? 0);
   if (isCut && accounted > durable)

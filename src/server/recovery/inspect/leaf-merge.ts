@@ -90,7 +90,7 @@ export function* mergeLeaves(
   }
 }
 
-/** Returns the newest entry and revision in the pages, which may be the only trace of lost writes. */
+/** Returns the newest entry and revision in the pages, which can reveal lost writes. */
 export function pageEvidence(scan?: PageScan): { index: number; term: number; revision: number } {
   const { roots = [], leaves = [] } = scan ?? {};
   // A flipped bit is no evidence. Quorate stores the index twice, and a put its revision.

@@ -1,6 +1,6 @@
 // The users and roles of a salvaged database. Access fails closed.
 //
-// etcd also logs the requests that it denies, and one wrong bit in the users would let them through.
+// etcd also logs the requests that it denies, and one wrong bit in the users would permit them.
 // So a salvage takes the users as it finds them, and names the later requests to change them.
 
 import { listOf } from "../../../base/english.ts";
@@ -43,7 +43,7 @@ interface AccessSources {
   readonly lastIndex: number;
 }
 
-/** Enables authentication if the files show it in use, and returns whether the users are current. */
+/** Enables authentication if the files show it in use. Returns whether the users are current. */
 export function settleAccess(
   { authStore }: State,
   { roots, evidence, source, index, lastIndex }: AccessSources,

@@ -94,12 +94,8 @@ export function* findBases(inspection: Inspection): Steps<Base[]> {
     const isVerified = commit === database.commits[0] && !database.corruption;
     if (!isVerified && (yield* verifyCommit(disk, commit)).problem) continue;
     const name = commit === database.commits[1] ? "its previous commit" : commit.path;
-    bases.push({
-      name,
-      commit,
-      index: commit.appliedIndex,
-      isOwn: commit === received || !database.isOutdated,
-    });
+    const isOwn = commit === received || !database.isOutdated;
+    bases.push({ name, commit, index: commit.appliedIndex, isOwn });
     break;
   }
   if (!wal.mayBeRestored && (reachFrom(wal, 0) > 0 || (wal.isEndIntact && wal.lastIndex === 0)))
@@ -283,12 +279,8 @@ class Rebuild {
       mode !== "intact" && !isRejected(inspection) && !(commit && commit === received);
     // Comparing a commit with its own copy would prove nothing.
     const [root] = scan.roots;
-    const witness =
-      usesPages &&
-      root &&
-      root.index > (commit?.path === database.path || database.isOutdated ? index : 0)
-        ? root
-        : undefined;
+    const after = commit?.path === database.path || database.isOutdated ? index : 0;
+    const witness = usesPages && root && root.index > after ? root : undefined;
     // The WAL's commit index can lag behind the entry at which the result can be verified.
     const lastIndex = Math.max(this.#options.lastIndex, witness?.hasChecksums ? witness.index : 0);
     const { tie, replayed, overlap } = yield* withBackend(deps, path, function* (backend) {
