@@ -79,6 +79,11 @@ const JOBS: readonly Job[] = [
     },
   },
   {
+    name: "restrictions",
+    command: `${E2E} restrictions`,
+    needs: { debootstrap: "debootstrap", "systemd-nspawn": "systemd-container" },
+  },
+  {
     name: "deploy",
     command: `${E2E} deploy`,
     needs: {

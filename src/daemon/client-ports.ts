@@ -71,7 +71,7 @@ import {
   streamedResponseMetrics,
   tlsMetrics,
 } from "./telemetry/metrics.ts";
-import { DiskMonitor, processInfo, processMetrics } from "./telemetry/process-info.ts";
+import { DiskMonitor, processInfo, processMetrics, rssBytes } from "./telemetry/process-info.ts";
 import type { Tracing } from "./telemetry/tracing.ts";
 
 /** File descriptors reserved for files, not connections. Same as etcd's reservedInternalFDNum. */
@@ -127,6 +127,10 @@ type ServeOptions = Pick<ClientServerOptions, "methods" | "http" | "access" | "a
 };
 
 export class ClientPorts {
+  readonly #maxConnections = Math.max(
+    1,
+    Math.min(processInfo().fileDescriptorLimit(), Number.MAX_SAFE_INTEGER) - RESERVED_DESCRIPTORS,
+  );
   readonly #deps: ClientPortsDeps;
   readonly #servers: ClientServer[] = [];
   readonly #metrics: Metric[] = [...processMetrics(), ...eventLoopMetrics(stallMeter)];
@@ -285,9 +289,9 @@ export class ClientPorts {
     return {
       cpuMs: processCpuMs(),
       longestStallMs: 1000 * stallMeter.longestSeconds,
-      rssBytes: process.memoryUsage.rss(),
+      rssBytes: rssBytes(),
       connections: this.#servers.reduce((sum, server) => sum + server.connectionCount, 0),
-      maxConnections: this.#limits().maxConnections,
+      maxConnections: this.#maxConnections,
       mostConnectedAddress: mostConnected?.network ?? "",
       disks: this.#disks.poll(),
       certificates: this.#deps.security.expiry.inUse(),
@@ -394,7 +398,7 @@ export class ClientPorts {
   #limits() {
     const { config } = this.#deps.loaded;
     return {
-      maxConnections: Math.max(1, processInfo().fileDescriptorLimit() - RESERVED_DESCRIPTORS),
+      maxConnections: this.#maxConnections,
       maxMessageBytes: config.maxRequestBytes + GRPC_OVERHEAD_BYTES,
       maxConcurrentStreams: config.maxConcurrentStreams,
       keepaliveMinTimeMs: config.grpcKeepaliveMinTimeMs,

@@ -19,6 +19,7 @@ import { trimMemory } from "../io/libc.ts";
 import {
   collectYoungGeneration,
   processMemory,
+  rssBytes,
   unaccountedMemoryBytes,
 } from "./telemetry/process-info.ts";
 
@@ -150,7 +151,7 @@ function startTrimming(): void {
   let minBytes = unaccountedMemoryBytes();
   const wasIdle = idlenessMeter();
   setInterval(() => {
-    const idleTrimBytes = wasIdle() ? IDLE_TRIM_RATIO * process.memoryUsage.rss() : MIN_TRIM_BYTES;
+    const idleTrimBytes = wasIdle() ? IDLE_TRIM_RATIO * rssBytes() : MIN_TRIM_BYTES;
     const bytes = unaccountedMemoryBytes();
     minBytes = Math.min(minBytes, bytes);
     if (bytes - minBytes < Math.min(MIN_TRIM_BYTES, idleTrimBytes)) return;

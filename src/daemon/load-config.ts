@@ -82,6 +82,8 @@ export interface ConfigDeps {
   readonly stderr: (text: string) => void;
   /** Opens the log. @throws ParseError for invalid options */
   readonly makeLogger: (options: LoggerOptions) => ProcessLogger;
+  /** Returns why a member cannot run in this process, if so. Called before the log is opened. */
+  readonly checkHost?: (config: EtcdConfig) => string | undefined;
   readonly resolve: Resolve;
   readonly disk: Disk;
 }
@@ -125,6 +127,8 @@ export async function loadConfig(deps: ConfigDeps): Promise<LoadedConfig> {
     const source = await applyFileOrEnvironment(deps.environment, values, defaultLog);
     applyRemovedFlags(values, defaultLog);
     config = buildConfig(values, source);
+    const error = deps.checkHost?.(config);
+    if (error !== undefined) log.fatal("cannot run under this host's restrictions", { error });
     log = openLog(config, deps);
     problem = checkConfig(config, values, log);
     if (problem === undefined) logSources(values, source, log);
@@ -524,7 +528,7 @@ function helpText(): string {
  * @throws Error if there is no default route
  */
 function findDefaultHost(): string {
-  const name = defaultInterface(readFileSync("/proc/net/route", "utf8"));
+  const name = defaultInterface(readFileSync("/proc/self/net/route", "utf8"));
   const addresses = networkInterfaces()[name ?? ""] ?? [];
   const found = addresses.find((address) => address.family === "IPv4" && !address.internal);
   if (found === undefined) throw new Error("could not find default route");

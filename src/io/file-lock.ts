@@ -6,7 +6,7 @@
 import { spawnSync } from "node:child_process";
 import { dirname } from "node:path";
 import { FileError } from "../base/file-error.ts";
-import { type LibcFunction, lastError, libcFunction } from "./libc.ts";
+import { type LibcFunction, lastError, libcFunction, loadLibc } from "./libc.ts";
 
 export type LockKind = "exclusive" | "shared";
 
@@ -37,9 +37,7 @@ export function lockFile(path: string, descriptor: number, kind: LockKind): bool
 let flock: LibcFunction | undefined;
 
 export const lockWithLibc: LockMethod = (path, descriptor, kind) => {
-  // A release binary may have to extract the native addon that calls libc. The second argument is
-  // a directory that it can use for that.
-  flock ??= libcFunction("int flock(int fd, int operation)", dirname(path));
+  if (loadLibc(dirname(path))) flock ??= libcFunction("int flock(int fd, int operation)");
   if (flock === undefined) return undefined;
   const operation = (kind === "exclusive" ? LOCK_EX : LOCK_SH) | LOCK_NB;
   if (flock(descriptor, operation) === 0) return true;

@@ -29,14 +29,19 @@ interface Koffi {
 let library: { readonly koffi: Koffi; readonly handle: ReturnType<Koffi["load"]> } | null;
 
 /**
- * Binds a C function, such as `int flock(int, int)`. Returns undefined if koffi or the function is
- * missing. A release binary must extract koffi's addon to a file to load it. `fallbackDir` is a
- * writable directory for that file, in case the default location does not work.
+ * Loads koffi, and reports whether it is available. A release binary may have to extract koffi's
+ * addon to a file. `fallbackDir` is a directory for it, in case the default locations do not work.
  */
-export function libcFunction(declaration: string, fallbackDir?: string): LibcFunction | undefined {
+export function loadLibc(fallbackDir?: string): boolean {
   // Retry a failed load if this caller offers a fallback directory.
   if (library === undefined || (library === null && fallbackDir !== undefined))
     library = loadLibrary(fallbackDir);
+  return library !== null;
+}
+
+/** Binds a C function, such as `int flock(int, int)`. Returns undefined if it is not available. */
+export function libcFunction(declaration: string): LibcFunction | undefined {
+  loadLibc();
   try {
     return library?.handle.func(declaration);
   } catch {

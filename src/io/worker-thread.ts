@@ -5,13 +5,15 @@
 // process that calls setpriority(2).
 
 import { parentPort, Worker, type WorkerOptions } from "node:worker_threads";
+import { mappableBytes } from "./host-limits.ts";
 
 /**
- * The address range for a worker's compiled code. V8 maps all of it as writable, by default 512 MiB,
- * and aborts the process if strict memory accounting (vm.overcommit_memory=2) denies that.
- * @fixed V8 also aborts if the code does not fit.
+ * The address range for a worker's compiled code. V8 maps all of it, by default 512 MiB, and aborts
+ * the process if strict memory accounting (vm.overcommit_memory=2) denies that.
  */
 const CODE_RANGE_MB = 16;
+/** @fixed A worker maps up to this much while it starts: the code range, a stack and a heap. */
+const STARTUP_BYTES = 64 << 20;
 
 interface Envelope<Body> {
   readonly id: number;
@@ -65,6 +67,9 @@ export class WorkerThread<Request, Reply> {
   }
 
   #start(): RunningWorker<Reply> {
+    if (mappableBytes() < STARTUP_BYTES) {
+      throw new Error(`not enough memory to start the ${this.#name} worker`);
+    }
     const worker = new Worker(this.#source, this.#options);
     const running: RunningWorker<Reply> = { worker, pending: new Map() };
     const { pending } = running;

@@ -1,6 +1,6 @@
 // All transport limits and their rationale. `Limits` holds the configurable subset.
 
-import { memoryLimitBytes } from "../io/memory-limit.ts";
+import { memoryLimitBytes } from "../io/host-limits.ts";
 
 export interface Limits {
   /** Maximum request message size: --max-request-bytes plus 512 KiB of overhead, as in etcd. */

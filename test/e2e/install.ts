@@ -9,27 +9,24 @@
 //   npm run test:e2e -- install cluster         migrates three members of Debian 12, and goes back
 
 import assert from "node:assert/strict";
-import { type ChildProcess, execFile, execFileSync, spawn, spawnSync } from "node:child_process";
+import { spawn, spawnSync } from "node:child_process";
 import {
   copyFileSync,
-  existsSync,
   mkdirSync,
   mkdtempSync,
   readdirSync,
   readFileSync,
-  renameSync,
   rmSync,
   statSync,
   writeFileSync,
 } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { promisify } from "node:util";
-import { cacheDirectory } from "../../tools/paths.ts";
 import { stockBinaries } from "../../tools/stock.ts";
 import { guideCode } from "../support/guide.ts";
 import { findRoot } from "../support/repository.ts";
 import { atIntervals, until } from "../support/until.ts";
+import { cachedDebianRoot, Machine, run } from "./machine.ts";
 
 const isCluster = process.argv[3] === "cluster";
 const suite = isCluster ? "bookworm" : (process.argv[3] ?? "trixie");
@@ -37,119 +34,13 @@ const architecture = process.arch === "x64" ? "amd64" : "arm64";
 const release = join(findRoot(), "dist", "release");
 const root = mkdtempSync(join(tmpdir(), "quorate-install-"));
 
-function run(program: string, ...args: readonly string[]): string {
-  return execFileSync(program, args, { encoding: "utf8", stdio: ["ignore", "pipe", 2] });
+/** Boots a machine that has the release files in /srv. With `neighbor`, both share a network. */
+async function startMachine(name: string, system: string, neighbor?: Machine): Promise<Machine> {
+  const machine = await Machine.start(join(root, name), system, neighbor ?? "private");
+  const files = readdirSync(release).filter((file) => file.includes(architecture));
+  for (const file of files) copyFileSync(join(release, file), join(machine.folder, "srv", file));
+  return machine;
 }
-
-/** Returns a directory with a clean Debian system, which is cached between runs. */
-function cachedDebianRoot(): string {
-  const folder = join(cacheDirectory("debian"), suite);
-  if (existsSync(folder)) return folder;
-  const partial = `${folder}.${process.pid}`;
-  console.log(`installing Debian ${suite} …`);
-  run("debootstrap", "--variant=minbase", "--include=systemd,dbus,xz-utils", suite, partial);
-  writeFileSync(join(partial, "etc/hosts"), "127.0.0.1 localhost\n");
-  // The machines have no network.
-  const packages = "cd /srv && apt-get update && apt-get download etcd-server etcd-client";
-  run("chroot", partial, "sh", "-c", packages);
-  renameSync(partial, folder);
-  return folder;
-}
-
-/** Containers that share a cgroup would take each other's services for their own. */
-const IN_OWN_CGROUP = `for tree in /sys/fs/cgroup /sys/fs/cgroup/systemd /sys/fs/cgroup/unified; do
-    if [ -e $tree/cgroup.procs ]; then mkdir -p $tree/$0-$$; echo $$ >$tree/$0-$$/cgroup.procs; fi
-  done; exec "$@"`;
-
-/** A container with a clean Debian system, a private network and the release files in /srv. */
-class Machine {
-  readonly folder: string;
-  readonly #container: ChildProcess;
-
-  private constructor(name: string, system: string, neighbor: Machine | undefined) {
-    const base = join(root, name);
-    this.folder = join(base, "root");
-    for (const part of ["root", "upper", "work"]) mkdirSync(join(base, part), { recursive: true });
-    const layers = `lowerdir=${system},upperdir=${base}/upper,workdir=${base}/work`;
-    run("mount", "-t", "overlay", "overlay", "-o", layers, this.folder);
-    const files = readdirSync(release).filter((file) => file.includes(architecture));
-    for (const file of files) copyFileSync(join(release, file), join(this.folder, "srv", file));
-    const network = neighbor
-      ? `--network-namespace-path=/proc/${neighbor.#initPid()}/ns/net`
-      : "--private-network";
-    writeFileSync(join(this.folder, "etc/hostname"), `${name}\n`);
-    const flags = ["--register=no", "--keep-unit", network, `--machine=${name}`];
-    this.#container = spawn(
-      "sh",
-      [
-        "-c",
-        IN_OWN_CGROUP,
-        `quorate-install-${name}`,
-        "systemd-nspawn",
-        ...flags,
-        "-D",
-        this.folder,
-        "--boot",
-      ],
-      {
-        stdio: "ignore",
-      },
-    );
-  }
-
-  /** With `neighbor`, both machines share a loopback network. */
-  static async start(name: string, system: string, neighbor?: Machine): Promise<Machine> {
-    const machine = new Machine(name, system, neighbor);
-    running.add(machine);
-    const isUp = (): boolean =>
-      /running|degraded/.test(machine.#tryRun("systemctl is-system-running"));
-    await until(isUp, { ...atIntervals, what: `${name} to boot` });
-    return machine;
-  }
-
-  /** Runs commands as root, in /srv. @throws Error if one fails */
-  run(commands: string): string {
-    console.log(`\n[${this.folder.split("/").at(-2)}]\n${commands.trim()}`);
-    const output = run("nsenter", ...this.#nsenterArgs(`set -e; ${commands}`));
-    const lines = output.trim().split("\n");
-    const last = lines.filter((line) => !line.startsWith("(Reading database")).slice(-8);
-    console.log(last.join("\n"));
-    return output;
-  }
-
-  /** Like `run`, for commands that wait for other machines. */
-  async runConcurrently(commands: string): Promise<void> {
-    await promisify(execFile)("nsenter", this.#nsenterArgs(`set -e; ${commands}`));
-  }
-
-  #tryRun(commands: string): string {
-    return spawnSync("nsenter", this.#nsenterArgs(commands), { encoding: "utf8" }).stdout;
-  }
-
-  #nsenterArgs(commands: string): string[] {
-    const path = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-    const shell = ["env", "-i", path, "DEBIAN_FRONTEND=noninteractive", "bash", "-c"];
-    return ["-t", this.#initPid(), "-a", ...shell, `cd /srv; ${commands}`];
-  }
-
-  /** Returns the PID of the container's init process. */
-  #initPid(): string {
-    const { pid } = this.#container;
-    return readFileSync(`/proc/${pid}/task/${pid}/children`, "utf8").trim() || "0";
-  }
-
-  /** Kills the container, like a power failure. */
-  stop(): void {
-    process.kill(Number(this.#initPid()), "SIGKILL");
-    run("umount", "--lazy", this.folder);
-    running.delete(this);
-  }
-}
-
-const running = new Set<Machine>();
-process.once("exit", () => {
-  for (const machine of running) machine.stop();
-});
 
 /** Builds a package with a higher version number. */
 function buildNewerPackage(machine: Machine): void {
@@ -185,7 +76,7 @@ function checkWatchdog(machine: Machine): void {
 const OUTLAST_WATCHDOG = "sleep 6; systemctl show --property NRestarts --property ActiveState etcd";
 
 async function testWatchdogAndRollback(system: string): Promise<void> {
-  const machine = await Machine.start("rollback", system);
+  const machine = await startMachine("rollback", system);
   machine.run(guideCode("install", "Any other Linux"));
   checkWatchdog(machine);
   const assertState = (state: string, commands: string): void => {
@@ -218,7 +109,7 @@ function checkDownloadSizes(): void {
 }
 
 async function testFreshInstall(system: string): Promise<void> {
-  const machine = await Machine.start("new", system);
+  const machine = await startMachine("new", system);
   assert.match(machine.run(guideCode("install", "Debian and Ubuntu")), /greeting\nhello/);
   machine.run("systemd-analyze verify etcd.service; systemctl is-enabled etcd");
   checkWatchdog(machine);
@@ -242,7 +133,7 @@ async function testFreshInstall(system: string): Promise<void> {
 }
 
 async function testReplaceDebianPackage(system: string): Promise<void> {
-  const machine = await Machine.start("debian", system);
+  const machine = await startMachine("debian", system);
   machine.run(`apt-get install --yes ./etcd-server_3.[0-6]*.deb ./etcd-client*.deb
     export ETCDCTL_API=3
     for at in 1 2 3; do etcdctl put key$at kept; done
@@ -258,7 +149,7 @@ async function testMigrateCluster(system: string): Promise<void> {
   const machines: Machine[] = [];
   const urlOf = (n: number, port: number): string => `http://127.0.0.1${n}:${port}`;
   for (const n of [1, 2, 3]) {
-    const machine = await Machine.start(`n${n}`, system, machines[0]);
+    const machine = await startMachine(`n${n}`, system, machines[0]);
     machine.run(`apt-get install --yes ./etcd-server_3.4*.deb ./etcd-client*.deb
       systemctl stop etcd; rm -r /var/lib/etcd/default
       printf '%s\\n' ETCD_{LISTEN,ADVERTISE}_CLIENT_URLS=${urlOf(n, 2379)} \
@@ -311,7 +202,7 @@ async function testMigrateCluster(system: string): Promise<void> {
 }
 
 async function testTarball(system: string): Promise<void> {
-  const machine = await Machine.start("archive", system);
+  const machine = await startMachine("archive", system);
   assert.match(machine.run(guideCode("install", "Any other Linux")), /greeting\nhello/);
   // Password hashing and backup verification must keep working after the binaries are deleted.
   machine.run(`(echo ETCD_BACKUP_DIR=/var/backups/etcd; echo ETCD_BACKUP_INTERVAL=1s) \
@@ -361,7 +252,7 @@ async function testImage(): Promise<void> {
 }
 
 checkDownloadSizes();
-const system = cachedDebianRoot();
+const system = cachedDebianRoot(suite);
 if (isCluster) await testMigrateCluster(system);
 else {
   await testFreshInstall(system);

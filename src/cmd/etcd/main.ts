@@ -1,6 +1,7 @@
 // The `etcd` binary: loads the configuration, starts the member and handles signals.
 
 import { CorruptionError } from "../../base/corruption-error.ts";
+import { checkHost } from "../../daemon/check-host.ts";
 import { startGcTuning } from "../../daemon/heap-growth.ts";
 import { tuneJit } from "../../daemon/jit.ts";
 import {
@@ -46,8 +47,7 @@ async function run(signals: StopSignals): Promise<void> {
       : undefined;
     throw new StartupAborted(await validate(processConfigDeps(flags), migration?.checkMigration));
   }
-  const configDeps = processConfigDeps(args);
-  const loadedConfig = await loadConfig(configDeps);
+  const loadedConfig = await loadConfig({ ...processConfigDeps(args), checkHost });
   const { log } = loadedConfig;
   signals.logTo(log);
   let recordExit: ((error: Error) => void) | undefined;

@@ -6,7 +6,7 @@
 import { existsSync, lstatSync, type Stats, statSync } from "node:fs";
 import { userInfo } from "node:os";
 import { resolve } from "node:path";
-import { libcFunction } from "../../io/libc.ts";
+import { loadLibc } from "../../io/libc.ts";
 import { NodeDisk } from "../../io/node-disk.ts";
 import type { DataDirOptions } from "../../storage/data-dir.ts";
 import { Exit, ExitCode } from "../common/exit.ts";
@@ -25,7 +25,7 @@ export async function asOwner(
   const dataDir = resolve(paths.dataDir);
   const walDir = paths.walDir && resolve(paths.walDir);
   // The user may be unable to read this installation, so load the addon for file locks now.
-  libcFunction("int flock(int fd, int operation)");
+  loadLibc();
   try {
     // Enter the directory before giving up root, because a container's volume is often under a
     // directory that only root can enter. The command can then reach the data as ".".

@@ -7,8 +7,8 @@
 //
 // Urgent jobs get a second worker, so that a list never waits for a scrub's disk reads.
 
+import { memoryLimitBytes } from "../../io/host-limits.ts";
 import type { WorkerSession } from "../../io/io.ts";
-import { memoryLimitBytes } from "../../io/memory-limit.ts";
 import type { FileWorkers, WorkerFile } from "../../io/node-disk.ts";
 import { workerSource } from "../../io/worker-source.ts";
 import { WorkerThread } from "../../io/worker-thread.ts";

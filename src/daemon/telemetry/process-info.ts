@@ -11,15 +11,13 @@ import type { Metric, Sample } from "../../api/http/exposition.ts";
 import { counters, gauges } from "../../api/http/exposition.ts";
 import { BufferPool } from "../../base/buffer-pool.ts";
 import { redactSecrets } from "../../cli/redact.ts";
+import { memoryLimitBytes, resourceLimit, sizeField } from "../../io/host-limits.ts";
 import { trimMemory } from "../../io/libc.ts";
-import { memoryLimitBytes } from "../../io/memory-limit.ts";
 import { readOrEmpty } from "../../io/read-or-empty.ts";
 import type { ProcessMemory } from "../../server/admission/memory-admission.ts";
 import type { ProcessStats } from "../../server/health/resources.ts";
 
 const CLOCK_TICKS_PER_SECOND = 100;
-/** @fixed The kernel's page size. */
-const PAGE_BYTES = 4096;
 /** The unaccounted memory of a process that retains no garbage, with some margin. */
 const USUAL_UNACCOUNTED_BYTES = 32 << 20;
 /** Node.js 20 has no last-resort collection, but its next regular one releases empty pages. */
@@ -46,7 +44,7 @@ export function processInfo(): ProcessInfo {
 export const processMemory: ProcessMemory = {
   read: () => {
     const { used_heap_size: heapUsedBytes, heap_size_limit: heapLimitBytes } = getHeapStatistics();
-    const usedBytes = process.memoryUsage.rss() - fileBackedRssBytes();
+    const usedBytes = rssBytes() - fileBackedRssBytes();
     return { usedBytes, limitBytes: memoryLimitBytes(), heapUsedBytes, heapLimitBytes };
   },
   collectGarbage: () => {
@@ -79,7 +77,7 @@ function releaseBuffers(): void {
  */
 export function unaccountedMemoryBytes(): number {
   const { total_physical_size: heapBytes, external_memory: bufferBytes } = getHeapStatistics();
-  return process.memoryUsage.rss() - fileBackedRssBytes() - heapBytes - bufferBytes;
+  return rssBytes() - fileBackedRssBytes() - heapBytes - bufferBytes;
 }
 
 /** Runs a minor collection, which takes a millisecond or two. */
@@ -101,21 +99,30 @@ type GcFunction = (options?: {
 }) => void;
 let cachedGc: GcFunction | undefined;
 
+let lastRssBytes = 0;
+
+/** Returns the resident memory, or its last known size if no descriptor is free to read /proc. */
+export function rssBytes(): number {
+  try {
+    lastRssBytes = process.memoryUsage.rss();
+  } catch {
+    // Timers call this, so an exception would stop the member.
+  }
+  return lastRssBytes;
+}
+
 /**
  * Returns the size of the resident file-backed pages that the kernel can reclaim, which are mostly
  * pages of the executable. Database pages locked by --memory-mlock are excluded.
  */
 export function fileBackedRssBytes(): number {
   const status = readOrEmpty("/proc/self/status");
-  const sizeOf = (name: string): number =>
-    1024 * Number(new RegExp(`^${name}:\\s+(\\d+) kB`, "m").exec(status)?.[1] ?? 0);
-  return Math.max(0, sizeOf("RssFile") - sizeOf("VmLck"));
+  return Math.max(0, sizeField(status, "RssFile") - sizeField(status, "VmLck"));
 }
 
 export function processMetrics(): Metric[] {
   const startUnixSeconds = Date.now() / 1000 - process.uptime();
-  const virtualBytes = (): number =>
-    Number(readOrEmpty("/proc/self/statm").split(" ")[0]) * PAGE_BYTES || 0;
+  const virtualBytes = (): number => sizeField(readOrEmpty("/proc/self/status"), "VmSize");
   return [
     ...counters({
       process_cpu_seconds_total: ["CPU time that the process has used.", cpuSeconds],
@@ -131,7 +138,7 @@ export function processMetrics(): Metric[] {
         "Unix time at which the process started.",
         () => startUnixSeconds,
       ],
-      process_resident_memory_bytes: ["Resident memory.", () => process.memoryUsage.rss()],
+      process_resident_memory_bytes: ["Resident memory.", rssBytes],
       process_virtual_memory_bytes: ["Virtual memory.", virtualBytes],
       process_virtual_memory_max_bytes: [
         "Virtual memory limit.",
@@ -177,10 +184,9 @@ function openFilesLimit(): number {
   return readResourceLimit("Max open files");
 }
 
+/** Like Go, reports an absent limit as 2^64. */
 function readResourceLimit(name: string): number {
-  const line = new RegExp(`^${name}\\s+(\\S+)`, "m").exec(readOrEmpty("/proc/self/limits"));
-  const text = line?.[1] ?? "0";
-  return text === "unlimited" ? 2 ** 64 : Number(text);
+  return Math.min(resourceLimit(name), 2 ** 64);
 }
 
 /** Sums a column of /proc/net/dev: 0 is bytes received, 8 is bytes sent. */

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { findLimitFiles, lowestLimitBytes } from "./memory-limit.ts";
+import { findLimitFiles, lowestLimit, mappableBytes } from "./host-limits.ts";
 
 const V1_UNLIMITED = "9223372036854771712\n";
 const v1Mount = (root: string): string =>
@@ -11,7 +11,7 @@ const V2_MOUNT = "30 23 0:26 / /cg rw shared:4 - cgroup2 cgroup2 rw,nsdelegate\n
 function limitOf(cgroup: string, mountinfo: string, files: Record<string, string>): number {
   const all = { "/proc/self/cgroup": cgroup, "/proc/self/mountinfo": mountinfo, ...files };
   const read = (path: string): string => new Map(Object.entries(all)).get(path) ?? "";
-  return lowestLimitBytes(findLimitFiles(read), read);
+  return lowestLimit(findLimitFiles("memory", read), read);
 }
 
 test("cgroup v1: the soft limit is ignored, and an ancestor's limit counts", () => {
@@ -47,4 +47,30 @@ test("cgroup v2 in a cgroup namespace", () => {
 
 test("without cgroups there is no limit", () => {
   assert.equal(limitOf("", "", {}), Infinity);
+});
+
+test("the limit on tasks has the same file name in both cgroup versions", () => {
+  const mounts = `${V2_MOUNT}41 36 0:37 / /pids rw - cgroup cgroup rw,cpu,pids\n`;
+  const filesOf = (groups: string): string[] =>
+    findLimitFiles("pids", (path) => (path === "/proc/self/cgroup" ? groups : mounts));
+  assert.deepEqual(filesOf("0::/a\n"), ["/cg/a/pids.max", "/cg/pids.max"]);
+  assert.deepEqual(filesOf("8:cpu,pids:/a\n0::/\n"), ["/pids/a/pids.max", "/pids/pids.max"]);
+});
+
+test("mappings are limited by RLIMIT_DATA, and by the commit limit only if it is enforced", () => {
+  const mappableKib = (mode: string, dataLimit: string, committedKib = 700): number => {
+    const files: Record<string, string> = {
+      "/proc/meminfo": `CommitLimit:  1000 kB\nCommitted_AS:  ${committedKib} kB\n`,
+      "/proc/self/limits": `Max data size   ${dataLimit}   unlimited   bytes\n`,
+      "/proc/self/status": "VmSize:\t 1600 kB\nVmData:\t 600 kB\n",
+      "/proc/sys/vm/admin_reserve_kbytes": "8\n",
+      "/proc/sys/vm/overcommit_memory": mode,
+      "/proc/sys/vm/user_reserve_kbytes": "128\n",
+    };
+    return mappableBytes((path) => files[path] ?? "") / 1024;
+  };
+  assert.equal(mappableKib("0\n", "unlimited"), Number.POSITIVE_INFINITY);
+  assert.equal(mappableKib("", "1024000"), 400);
+  assert.equal(mappableKib("2\n", "1024000"), 300 - 50 - 8);
+  assert.equal(mappableKib("2\n", "unlimited", 2000), 0);
 });
