@@ -6,6 +6,7 @@ import { stockDirectory } from "./paths.ts";
 import { run } from "./run.ts";
 
 const VERSIONS = {
+  actionlint: "1.7.12",
   coredns: "1.8.4",
   "docker-compose": "5.5.1",
   etcd: "3.4.16",
@@ -15,6 +16,7 @@ const VERSIONS = {
   "kubernetes-server": "1.34",
   "minio-server": "2025.01.20.14.49.07",
   seaweedfs: "4.18",
+  shellcheck: "0.11.0",
 };
 
 /**

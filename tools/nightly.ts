@@ -27,6 +27,8 @@ const E2E = "npm run test:e2e --";
 const CHROMIUM = { chromium: "chromium" };
 const FAULT_TOOLS = { curl: "curl", nft: "nftables", strace: "strace" };
 const IPROUTE = { ip: "iproute2" };
+/** These jobs test the packages, the image and the chart. */
+const ARTIFACT_JOBS = ["install", "deploy", "package"];
 
 /** Longest first, so that a parallel run does not end with one long job. */
 const JOBS: readonly Job[] = [
@@ -66,8 +68,7 @@ const JOBS: readonly Job[] = [
   { name: "flood", command: `${E2E} flood` },
   {
     name: "install",
-    // The release workflow sets RELEASE_FLAGS, so that this job tests what is then published.
-    command: `npm run release -- $RELEASE_FLAGS && ${E2E} install && ${E2E} install cluster`,
+    command: `${E2E} install && ${E2E} install cluster`,
     needs: {
       ar: "binutils",
       debootstrap: "debootstrap",
@@ -185,6 +186,10 @@ async function runJobs(): Promise<void> {
   const runner = new JobRunner("nightly");
   // Build up front, so that parallel jobs do not replace each other's binaries.
   await runner.buildPrograms();
+  if (!process.env["QUORATE_RELEASE"] && jobs.some(({ name }) => ARTIFACT_JOBS.includes(name))) {
+    await runner.run({ name: "build-artifacts", command: "npm run release" });
+    process.env["QUORATE_RELEASE"] = "dist/release";
+  }
   process.env["QUORATE_TEST_SEED"] ??= `${randomInt(1_000_000_000)}`;
   console.log(`QUORATE_TEST_SEED=${process.env["QUORATE_TEST_SEED"]}`);
   const worker = async (): Promise<void> => {

@@ -3,17 +3,20 @@
 //   quorate-v0.1.0-linux-amd64.tar.xz          etcd, etcdctl and etcdutl
 //   etcd-server_3.7.5+quorate0.1.0_amd64.deb   the same with a systemd unit, for Debian and Ubuntu
 //   quorate-v0.1.0-oci.tar                     a container image
+//   quorate-v0.1.0-chart.tgz                   the Helm chart
+//   quorate-0.1.0.tgz, quorate-client-….tgz    the npm packages
 //   sbom.json, SHA256SUMS                      the software bill of materials and checksums
 //
 // Options:
 //
-//   --programs DIRECTORY   builds only the three binaries
-//   --image FILE           builds only the container image
-//   --add EXECUTABLE       adds the other architecture, from the `etcd` that --programs built there
+//   --programs DIRECTORY      builds only the three binaries
+//   --add EXECUTABLE          adds the other architecture, from the `etcd` of --programs there
+//   --image-repository NAME   where the image will be published, which becomes the chart's default
 
 import { chmodSync, cpSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { parseArgs } from "node:util";
+import { parseDocument } from "yaml";
 import { PRODUCT_VERSION } from "../src/base/etcd-version.ts";
 import { formatLicenses } from "./bundle/licenses.ts";
 import { bundleStandalone } from "./bundle.ts";
@@ -29,29 +32,24 @@ import {
 import { createArchive, sha256 } from "./release/common.ts";
 import { buildDebianPackage } from "./release/debian.ts";
 import { baseLibraries, ImageBuilder } from "./release/image.ts";
+import { run } from "./run.ts";
 
 /** Copied into each archive under the same path. */
 const DOCUMENTS = ["CHANGELOG.md", "LICENSE", "NOTICE", "deploy", "docs"];
 
 const { values: options } = parseArgs({
-  options: { add: { type: "string" }, image: { type: "string" }, programs: { type: "string" } },
+  options: {
+    add: { type: "string" },
+    "image-repository": { type: "string" },
+    programs: { type: "string" },
+  },
 });
 const bundleDir = join(ROOT, "dist", "standalone");
 const bundled = await bundleStandalone(bundleDir);
 const packages = [...runtimePackages(), ...bundled];
 const hostExecutable = buildExecutable(bundleDir);
 if (options.programs !== undefined) installBinaries(hostExecutable, resolve(options.programs));
-else if (options.image !== undefined) await buildHostImage(resolve(options.image));
 else await buildRelease(join(ROOT, "dist", "release"));
-
-async function buildHostImage(file: string): Promise<void> {
-  const staging = `${file}.staging`;
-  stageRelease(hostExecutable, staging);
-  const image = new ImageBuilder(`${file}.layout`);
-  await image.add(hostArchitecture(), staging);
-  image.write(file);
-  rmSync(staging, { recursive: true });
-}
 
 async function buildRelease(outdir: string): Promise<void> {
   const executables = [hostExecutable];
@@ -74,6 +72,11 @@ async function buildRelease(outdir: string): Promise<void> {
     rmSync(staging, { recursive: true });
   }
   image.write(join(outdir, `quorate-v${PRODUCT_VERSION}-oci.tar`));
+  stageChart(join(outdir, "quorate"));
+  createArchive(join(outdir, `quorate-v${PRODUCT_VERSION}-chart.tgz`), outdir, "quorate");
+  rmSync(join(outdir, "quorate"), { recursive: true });
+  const both = ["--workspaces", "--include-workspace-root"];
+  run("npm", ["pack", "--silent", "--pack-destination", outdir, ...both], { cwd: ROOT });
   writeFileSync(join(outdir, "sbom.json"), `${JSON.stringify(createSbom(), null, 2)}\n`);
   const checksums = readdirSync(outdir).map(
     (name) => `${sha256(readFileSync(join(outdir, name)))}  ${name}\n`,
@@ -85,6 +88,7 @@ async function buildRelease(outdir: string): Promise<void> {
 function stageRelease(executable: string, staging: string): void {
   installBinaries(executable, staging);
   for (const path of DOCUMENTS) cpSync(join(ROOT, path), join(staging, path), { recursive: true });
+  stageChart(join(staging, "deploy/chart"));
   cpSync(join(ROOT, "tools/release/README.md"), join(staging, "README.md"));
   for (const [name, source] of Object.entries(addonFiles(architectureOf(executable)))) {
     const addon = join(staging, "lib/quorate", name);
@@ -93,6 +97,14 @@ function stageRelease(executable: string, staging: string): void {
     chmodSync(addon, 0o644);
   }
   writeFileSync(join(staging, "LICENSES.txt"), formatLicenses(packages));
+}
+
+function stageChart(folder: string): void {
+  cpSync(join(ROOT, "deploy/chart"), folder, { recursive: true });
+  const path = join(folder, "values.yaml");
+  const values = parseDocument(readFileSync(path, "utf8"));
+  values.setIn(["image", "repository"], options["image-repository"] ?? "");
+  writeFileSync(path, values.toString());
 }
 
 /** Returns the bill of materials in CycloneDX format, which vulnerability scanners read. */

@@ -4,17 +4,31 @@ on:
   schedule:
     - cron: "17 2 * * *"
   workflow_dispatch:
+  workflow_call:
+    inputs:
+      artifact:
+        description: The release to test, instead of a new build.
+        type: string
+        required: true
 
 permissions:
   contents: read
 
 jobs:
+  audit:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
+      # The binaries bundle many of the devDependencies, so those count too.
+      - run: npm audit --include=dev --audit-level=moderate
+      - run: npm audit --include=dev --audit-level=moderate --prefix tools/release
+
   list:
     runs-on: ubuntu-24.04
     outputs:
       jobs: ${{ steps.list.outputs.jobs }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
       - uses: ./.github/actions/setup
       - id: list
         run: |
@@ -31,20 +45,19 @@ jobs:
       matrix:
         job: ${{ fromJSON(needs.list.outputs.jobs) }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
         with:
           # cpu-regression builds its baseline from the history.
           fetch-depth: 0
       - uses: ./.github/actions/setup
-      - uses: mamba-org/setup-micromamba@v2
         with:
-          init-shell: none
+          artifact: ${{ inputs.artifact }}
       # The jobs install packages and create namespaces, cgroups and containers, which needs root.
       - run: sudo --preserve-env env "PATH=$PATH" npm run nightly -- --install "$JOB"
         env:
           JOB: ${{ matrix.job }}
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
         if: ${{ !cancelled() }}
         with:
-          name: ${{ matrix.job }}
+          name: nightly-${{ matrix.job }}
           path: reports

@@ -1,31 +1,32 @@
-# Pushing a tag such as v0.1.0 creates a draft GitHub release and publishes the npm packages.
-# Publishing needs the secret NPM_TOKEN in the environment "npm".
+# Pushing a tag such as v0.1.0 builds the release once, runs every test on those files, and then
+# publishes the same files. Publishing needs the secret NPM_TOKEN in the environment "release".
+# A manual run is a rehearsal, which publishes nothing.
 name: Release
 
 on:
   push:
     tags: ["v*"]
+  workflow_dispatch:
 
 permissions:
   contents: read
 
-jobs:
-  ci:
-    uses: ./.github/workflows/ci.yml
+env:
+  REGISTRY: ghcr.io
 
+jobs:
   # The executable contains a code cache, which only a host of the same architecture can produce.
   build-arm64:
     runs-on: ubuntu-24.04-arm
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
+      - name: Check that the tag matches the package version
+        if: github.ref_type == 'tag'
+        run: test "$GITHUB_REF_NAME" = "v$(jq -r .version package.json)"
       - uses: ./.github/actions/setup
       - run: npm run release -- --programs dist/arm64
-      - name: Test the binaries
-        run: sudo --preserve-env env "PATH=$PATH" npm test -- test/integration/process
-        env:
-          QUORATE_PROGRAMS: ${{ github.workspace }}/dist/arm64
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
         with:
           name: arm64
           path: dist/arm64/etcd
@@ -34,51 +35,93 @@ jobs:
   build:
     needs: build-arm64
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
       - uses: ./.github/actions/setup
-      - name: Check that the tag matches the package version
-        run: test "$GITHUB_REF_NAME" = "v$(node -p 'require("./package.json").version')"
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
           name: arm64
           path: dist/arm64
-      - name: Build the artifacts with npm run release, and test their installation
-        run: sudo --preserve-env env "PATH=$PATH" npm run nightly -- --install package install
-        env:
-          RELEASE_FLAGS: --add dist/arm64/etcd
-      - uses: actions/upload-artifact@v4
+      - name: Record the repository, which npm provenance requires
+        run: >-
+          npm pkg set repository.type=git "repository.url=git+$GITHUB_SERVER_URL/$GITHUB_REPOSITORY.git"
+          --workspaces --include-workspace-root
+      - run: npm run release -- --add dist/arm64/etcd --image-repository "$REGISTRY/${GITHUB_REPOSITORY,,}"
+      - uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
         with:
           name: release
           path: dist/release
           if-no-files-found: error
 
+  ci:
+    needs: build
+    uses: ./.github/workflows/ci.yml
+    with:
+      artifact: release
+
+  nightly:
+    needs: build
+    uses: ./.github/workflows/nightly.yml
+    with:
+      artifact: release
+
+  test-arm64:
+    needs: build
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
+      - uses: ./.github/actions/setup
+        with:
+          artifact: release
+      - run: sudo --preserve-env env "PATH=$PATH" npm test -- test/integration/process
+
+  # This job has the credentials, so it neither builds nor installs anything. If one of its steps
+  # fails, it can be run again.
   publish:
-    needs: [ci, build]
+    if: github.event_name == 'push'
+    needs: [ci, nightly, test-arm64]
     runs-on: ubuntu-24.04
-    environment: npm
+    timeout-minutes: 30
+    environment: release
     permissions:
       contents: write
       id-token: write # For npm provenance.
+      packages: write
+    env:
+      GH_REPO: ${{ github.repository }}
+      GH_TOKEN: ${{ github.token }}
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-node@v4
+      - uses: actions/setup-node@48b55a011bda9f5d6aeb4c2d9c7362e8dae4041e # v6.4.0
         with:
           node-version: 24
           registry-url: https://registry.npmjs.org
-      - run: npm ci
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
           name: release
-          path: dist/release
-      - run: gh release create "$GITHUB_REF_NAME" --draft --notes-file CHANGELOG.md dist/release/*
-        env:
-          GH_TOKEN: ${{ github.token }}
-      - name: Record the repository, which npm provenance requires
-        run: >-
-          npm pkg set "repository.url=git+$GITHUB_SERVER_URL/$GITHUB_REPOSITORY.git"
-          --workspaces --include-workspace-root
-      - run: npm publish --workspaces --include-workspace-root
+      - run: sha256sum --check SHA256SUMS
+      - name: Push the image and the chart
+        run: |
+          skopeo login "$REGISTRY" --username "$GITHUB_ACTOR" --password-stdin <<< "$GH_TOKEN"
+          helm registry login "$REGISTRY" --username "$GITHUB_ACTOR" --password-stdin <<< "$GH_TOKEN"
+          repository=$REGISTRY/${GITHUB_REPOSITORY,,}
+          chart=quorate-$GITHUB_REF_NAME-chart.tgz
+          tag=$(helm show chart "$chart" | sed -n 's/^appVersion: //p')
+          skopeo copy --all --preserve-digests "oci-archive:quorate-$GITHUB_REF_NAME-oci.tar" "docker://$repository:$tag"
+          helm push "$chart" "oci://$repository/charts"
+      - name: Publish the npm packages, unless an earlier attempt has published the same files
         env:
           NODE_AUTH_TOKEN: ${{ secrets.NPM_TOKEN }}
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          for name in quorate-client quorate; do
+            file=./$name-$version.tgz
+            published=$(npm view "$name@$version" dist.shasum 2> /dev/null || true)
+            if [ "$published  $file" != "$(sha1sum "$file")" ]; then npm publish "$file"; fi
+          done
+      - name: Publish the GitHub release
+        run: |
+          tar xOf quorate-*-amd64.tar.xz --wildcards '*/CHANGELOG.md' | awk '/^## / { n++; next } n == 1' |
+            sed -E "s|]\(([^):]*)\)|]($GITHUB_SERVER_URL/$GH_REPO/blob/$GITHUB_REF_NAME/\1)|g" > "$RUNNER_TEMP/notes.md"
+          gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file "$RUNNER_TEMP/notes.md" ./*

@@ -1,5 +1,5 @@
 # Values of the Helm chart. docs/guides/kubernetes.md explains how to install and operate it.
-# Only image.repository is required.
+# Only image.repository is required, and a published chart sets it.
 
 # Resources are named RELEASE-quorate, or RELEASE-ALIAS in a dependency. The comments below call this
 # name FULLNAME. nameOverride replaces its second part, and fullnameOverride all of it. The name cannot be

@@ -2,11 +2,10 @@
 // release image, and then the containers of deploy/compose.yaml. Needs root, Go, micromamba and the
 // Debian packages that tools/nightly.ts lists for this job.
 //
-//   npm run test:e2e -- deploy [--image FILE] [SCENARIO...]
+//   npm run test:e2e -- deploy [SCENARIO...]
 //
-// The scenarios are the keys of `SCENARIOS`. By default, all of them run. FILE is an OCI
-// archive from `npm run release`. By default, the test builds one. After a failure, the logs of all
-// components and containers remain in the directory that the test prints.
+// The scenarios are the keys of `SCENARIOS`. By default, all of them run. After a failure, the
+// logs of all components and containers remain in the directory that the test prints.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
@@ -14,15 +13,16 @@ import { once } from "node:events";
 import { cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { connect, createServer } from "node:net";
 import { tmpdir } from "node:os";
-import { join, resolve } from "node:path";
+import { dirname, join } from "node:path";
 import { pipeline } from "node:stream";
-import { parseArgs } from "node:util";
 import { parse, parseAllDocuments, stringify } from "yaml";
+import { PRODUCT_VERSION } from "../../src/base/etcd-version.ts";
 import { condaBinaries } from "../../tools/conda.ts";
 import { run } from "../../tools/run.ts";
 import { stockBinaries } from "../../tools/stock.ts";
 import { guideCode } from "../support/guide.ts";
 import { runIsolated } from "../support/isolation.ts";
+import { programPath, releaseDirectory } from "../support/programs.ts";
 import { findRoot } from "../support/repository.ts";
 import { startS3Server } from "../support/s3-server.ts";
 import { KubernetesNode, NODE_ADDRESS } from "./kubernetes-node.ts";
@@ -70,12 +70,7 @@ const SCENARIOS: Record<string, readonly ((node: KubernetesNode) => Promise<void
   compose: [compose],
 };
 
-const { values: options, positionals } = parseArgs({
-  args: process.argv.slice(3),
-  allowPositionals: true,
-  options: { image: { type: "string" } },
-});
-const selected = positionals.length > 0 ? positionals : Object.keys(SCENARIOS);
+const selected = process.argv.length > 3 ? process.argv.slice(3) : Object.keys(SCENARIOS);
 for (const name of selected) {
   assert.ok(name in SCENARIOS, `unknown scenario ${name}; choose from ${Object.keys(SCENARIOS)}`);
 }
@@ -89,10 +84,12 @@ const writtenKeys: string[] = [];
 async function prepareAndRunIsolated(): Promise<never> {
   const directory = mkdtempSync(join(tmpdir(), "quorate-deploy-"));
   console.log(`working in ${directory}`);
-  const image = join(directory, "image.tar");
-  if (options.image !== undefined) cpSync(resolve(options.image), image);
-  else run("npm", ["run", "--silent", "release", "--", "--image", image], { cwd: findRoot() });
-  cpSync(join(findRoot(), "deploy"), join(directory, "deploy"), { recursive: true });
+  const release = join(releaseDirectory(), `quorate-v${PRODUCT_VERSION}`);
+  cpSync(`${release}-oci.tar`, join(directory, "image.tar"));
+  cpSync(join(findRoot(), "deploy/compose.yaml"), join(directory, "deploy/compose.yaml"));
+  run("tar", ["xf", `${release}-chart.tgz`, "--transform=s|^quorate|deploy/chart|"], {
+    cwd: directory,
+  });
   cpSync(stockBinaries("3.6")["etcd"]!, join(directory, "etcd"));
   const crds = Object.entries(CRDS).flatMap(([module, files]) => {
     const args = ["mod", "download", "-json", module];
@@ -110,7 +107,11 @@ async function prepareAndRunIsolated(): Promise<never> {
     "kubernetes-server",
     "seaweedfs",
   ] as const;
-  const path = [join(findRoot(), "bin"), ...packages.map(condaBinaries), process.env["PATH"]];
+  const path = [
+    dirname(programPath("etcdctl")),
+    ...packages.map(condaBinaries),
+    process.env["PATH"],
+  ];
   const code = await runIsolated({ QUORATE_NODE_DIRECTORY: directory, PATH: path.join(":") });
   if (code === 0) rmSync(directory, { recursive: true });
   process.exit(code);

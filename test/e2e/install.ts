@@ -4,7 +4,6 @@
 // OCI image with a read-only root, as kubeadm's static pod does.
 //
 //   apt-get install debootstrap systemd-container skopeo umoci runc
-//   npm run release
 //   npm run test:e2e -- install [bookworm]      (as root, with Go; the default is trixie)
 //   npm run test:e2e -- install cluster         migrates three members of Debian 12, and goes back
 
@@ -24,14 +23,14 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { stockBinaries } from "../../tools/stock.ts";
 import { guideCode } from "../support/guide.ts";
-import { findRoot } from "../support/repository.ts";
+import { releaseDirectory } from "../support/programs.ts";
 import { atIntervals, until } from "../support/until.ts";
 import { cachedDebianRoot, Machine, run } from "./machine.ts";
 
 const isCluster = process.argv[3] === "cluster";
 const suite = isCluster ? "bookworm" : (process.argv[3] ?? "trixie");
 const architecture = process.arch === "x64" ? "amd64" : "arm64";
-const release = join(findRoot(), "dist", "release");
+const release = releaseDirectory();
 const root = mkdtempSync(join(tmpdir(), "quorate-install-"));
 
 /** Boots a machine that has the release files in /srv. With `neighbor`, both share a network. */

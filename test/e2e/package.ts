@@ -4,11 +4,12 @@
 //
 //   npm run test:e2e -- package
 
-import { execFileSync, spawnSync } from "node:child_process";
-import { mkdirSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
+import { spawnSync } from "node:child_process";
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { findRoot } from "../support/repository.ts";
+import { PRODUCT_VERSION } from "../../src/base/etcd-version.ts";
+import { releaseDirectory } from "../support/programs.ts";
 
 const TOOLS = [
   "vitest@3",
@@ -114,10 +115,10 @@ function run(label: string, program: string, ...args: readonly string[]): void {
 }
 
 try {
-  const both = ["--workspaces", "--include-workspace-root"];
-  const pack = ["pack", "--silent", "--pack-destination", project, ...both];
-  execFileSync("npm", pack, { cwd: findRoot(), stdio: ["ignore", "ignore", "inherit"] });
-  const archives = readdirSync(project).map((name) => `./${name}`);
+  const release = releaseDirectory();
+  const archives = ["quorate", "quorate-client"].map((name) =>
+    join(release, `${name}-${PRODUCT_VERSION}.tgz`),
+  );
   writeFileSync(join(project, "package.json"), '{ "type": "module" }');
   for (const name of ["vitest", "jest", "node"]) mkdirSync(join(project, name));
   const imports = 'import { useEtcd } from "quorate/testing";\nimport { test } from';
