@@ -6,7 +6,12 @@ import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
 import { replaceFile } from "../../../test/simulation/content-of.ts";
 import { DATABASE, readFile } from "../../../test/simulation/corruption.ts";
-import { imageOf, segmentsOf } from "../../../test/simulation/damage/faults.ts";
+import {
+  type Image,
+  imageOf,
+  segmentsOf,
+  writeImage,
+} from "../../../test/simulation/damage/faults.ts";
 import { backupOf, restoreMember, runRecover } from "../../../test/simulation/restoring.ts";
 import type { SimFile } from "../../../test/simulation/sim-disk.ts";
 import { TestCluster } from "../../../test/simulation/test-cluster.ts";
@@ -18,6 +23,7 @@ import { encodePutRequest } from "../../wire/generated/messages/rpc-kv.ts";
 import { Paths } from "../../wire/generated/services.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { unlessDamaged } from "./inspect/damaged-reads.ts";
+import { readCommits } from "./inspect/inspection.ts";
 
 const SMALL = { snapshotCount: 10, walSegmentBytes: 65_536 };
 const valueFor = (key: string): string => `<${key}>`.padEnd(500, "x");
@@ -90,7 +96,7 @@ function stoppedWithoutDatabase(prefix: string, snapshotCount: number): TestClus
 test("a WAL that has lost its last segment is not taken for complete", async () => {
   const cluster = stoppedWithoutDatabase("k", 1000);
   cluster.diskOf(1).remove(segmentsOf(imageOf(cluster.diskOf(1))).at(-1)!);
-  assert.match(await startupError(cluster), /a later one may be missing/);
+  assert.match(await startupError(cluster), /a later WAL segment may be missing/);
 });
 
 test("a segment from another cluster with the same IDs is not replayed automatically", async () => {
@@ -171,6 +177,73 @@ test("a recovery that has lost every index is not taken for half of a restore", 
   assert.equal((await runRecover(cluster, 1)).report.index, 0);
   assert.equal(await startupError(cluster), "");
   assert.equal(cluster.read(cluster.member(1), "k/14"), valueFor("k/14"));
+});
+
+test("a matching checksum does not vouch for a later segment of another cluster", async () => {
+  const [own, other] = ["a", "b"].map((prefix) => {
+    const cluster = TestCluster.started({ size: 1, options: { ...SMALL, snapshotCount: 1000 } });
+    const early = writeTwice(cluster, prefix, 80);
+    return { cluster, early, late: imageOf(cluster.diskOf(1)) };
+  });
+  const { cluster, early, late } = own!;
+  const path = segmentsOf(late).at(-1)!;
+  late.set(path, other!.late.get(path)!).set(DATABASE, early.get(DATABASE)!.fill(0, 0, 8192));
+  writeImage(cluster.diskOf(1), late);
+  assert.match(await startupError(cluster), /do not continue each other/);
+});
+
+/** Stops the cluster, and returns member 1's files as they were after the first `count` writes. */
+function writeTwice(cluster: TestCluster, prefix: string, count: number): Image {
+  write(cluster, prefix, count);
+  cluster.world.runFor(6000);
+  const early = imageOf(cluster.diskOf(1));
+  write(cluster, `${prefix}/later`, count);
+  for (const { number } of cluster.nodes) cluster.stop(number);
+  return early;
+}
+
+for (const hasDatabase of [true, false]) {
+  test(`a .snap file reveals that one of three members was set back (database: ${hasDatabase})`, async () => {
+    const cluster = TestCluster.started({ size: 3, options: SMALL });
+    const early = writeTwice(cluster, "k", 15);
+    const snapFiles = [...imageOf(cluster.diskOf(1))].filter(([path]) => path.endsWith(".snap"));
+    writeImage(cluster.diskOf(1), new Map([...early, ...snapFiles]));
+    if (!hasDatabase) cluster.diskOf(1).remove(DATABASE);
+    assert.match((await runRecover(cluster, 1)).report.reasons.join(), /there is a .snap file/);
+  });
+}
+
+for (const trace of ["local records", ".snap file"]) {
+  test(`the WAL from before a restore is recognized by the ${trace}`, async () => {
+    const cluster = TestCluster.started({ size: 1, options: SMALL });
+    const old = writeTwice(cluster, "k", 5);
+    const disk = cluster.diskOf(1);
+    disk.remove("/data");
+    restoreMember(cluster.world, cluster.node(1).machine, backupOf(20), cluster.optionsOf(1));
+    cluster.checks.beginHistory();
+    if (trace === "local records") {
+      cluster.start(1);
+      cluster.stop(1);
+    }
+    disk.remove(DATABASE);
+    for (const path of segmentsOf(old)) replaceFile(disk, path, old.get(path)!);
+    assert.match(await startupError(cluster), new RegExp(`${trace} of another history`));
+  });
+}
+
+test("an older root does not stand in for an empty bucket that is unreadable", async () => {
+  const cluster = TestCluster.started({ size: 1, options: SMALL });
+  write(cluster, "k", 1);
+  cluster.grant(cluster.leader!, 7n, 8);
+  cluster.world.runFor(15_000);
+  cluster.kill(1);
+  const image = imageOf(cluster.diskOf(1));
+  const { meta } = readCommits(cluster.diskOf(1), DATABASE)[0]!;
+  const bytes = image.get(DATABASE)!.fill(0, 0, 8192);
+  bytes.write("leasf", bytes.indexOf("lease", meta.root * meta.pageSize));
+  writeImage(cluster.diskOf(1), new Map([[DATABASE, bytes]]));
+  await runRecover(cluster, 1);
+  assert.equal(cluster.start(1).state.leases.find(7n), undefined);
 });
 
 test("a continuous backup that cannot be read does not count as agreeing", async () => {

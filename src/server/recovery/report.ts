@@ -33,7 +33,6 @@ export interface RecoveryReport
   readonly loss: "none" | "last" | "later" | "some" | "most";
   readonly access: Fact;
   readonly isAuthEnabled: boolean;
-  readonly hasHadUsers: boolean;
   /** Keys and prefixes are latin1 strings. The empty prefix counts the remaining keys. */
   readonly keyCounts: ReadonlyMap<string, number>;
   /** A key may be wrong if it is listed here, or was changed in one of the `gaps`. */
@@ -97,7 +96,7 @@ function describe(rebuilt: Rebuilt, state: State): RecoveryReport {
     const prefix = keyCounts.size < MAX_PREFIXES || keyCounts.has(found) ? found : "";
     keyCounts.set(prefix, (keyCounts.get(prefix) ?? 0) + 1);
   }
-  const mayLackChanges = authStore.revision > 1 && (isEndOpen || facts.history !== CONFIRMED);
+  const mayLackChanges = facts.history !== CONFIRMED || (authStore.revision > 1 && isEndOpen);
   return {
     ...rebuilt,
     ...judgment,
@@ -107,7 +106,6 @@ function describe(rebuilt: Rebuilt, state: State): RecoveryReport {
       unknownIf(mayLackChanges, "the last changes to them may be lost"),
     ),
     isAuthEnabled: authStore.isEnabled,
-    hasHadUsers: authStore.revision > 1,
     keyCounts,
     keys: doubts.keys,
     gaps: doubts.gaps.ranges,

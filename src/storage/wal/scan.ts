@@ -70,8 +70,8 @@ export interface WalScan {
   readonly isEndIntact: boolean;
   /** True if the last segment has no preallocated space left, so a successor may be missing. */
   readonly isLastSegmentFull: boolean;
-  /** The last entry before the newest break in the CRC chain between segments, or -1. */
-  readonly chainBreakIndex: number;
+  /** True if an intact segment is not continued by the next one. */
+  readonly hasChainBreak: boolean;
   /** Where the last write begins to be incomplete, if a crash can explain that. */
   readonly tornOffset: number | undefined;
   /** True if the log may have begun with a restored database instead of an empty one. */
@@ -245,7 +245,7 @@ class Scanner {
   #lastIndex = 0;
   /** The entries in `#runs` up to this index can no longer be overwritten. */
   #settledIndex = 0;
-  #chainBreakIndex = -1;
+  #hasChainBreak = false;
   #isVoteKnown = true;
   #isLastIndexKnown = true;
   #mayBeRestored = false;
@@ -286,7 +286,7 @@ class Scanner {
       holes: [...this.#holes].map(([sequence, error]) => ({ error, isObsolete: sequence < start })),
       hasStartSegment: start >= 0,
       isEndIntact: segments.length > 0 && this.#isVoteKnown && this.#isLastIndexKnown,
-      chainBreakIndex: this.#chainBreakIndex,
+      hasChainBreak: this.#hasChainBreak,
       tornOffset: this.#tornOffset,
       mayBeRestored: this.#mayBeRestored,
     };
@@ -366,7 +366,7 @@ class Scanner {
     const { segment } = this.#previous;
     const isNext = sequence === segment.sequence + 1;
     if (isNext && crc === this.#previous.crc) return;
-    if (!this.#holes.has(segment.sequence)) this.#chainBreakIndex = this.#lastIndex;
+    if (!this.#holes.has(segment.sequence)) this.#hasChainBreak = true;
     const reason = isNext
       ? "the next segment does not continue it (walpb: crc mismatch)"
       : `the segment with sequence ${segment.sequence + 1} is missing`;

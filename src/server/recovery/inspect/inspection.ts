@@ -101,7 +101,9 @@ export interface Inspection {
   readonly v2Keys: readonly string[];
   /** Undefined if the database is usable. */
   readonly pages: PageScan | undefined;
-  readonly snapFileIndex: number;
+  readonly snapFile: ReturnType<typeof lastSnapFile>;
+  /** A WAL in the default location, although --wal-dir names another. */
+  readonly otherWal: WalScan | undefined;
   /** The last committed entry in the `*.wal.broken` files, which etcd leaves when it truncates. */
   readonly dropped: { readonly index: number; readonly term: number };
   readonly records: OwnRecords;
@@ -109,6 +111,8 @@ export interface Inspection {
 
 /** The local records that have the WAL's IDs. */
 interface OwnRecords {
+  /** True if there are also records with other IDs. */
+  readonly hasForeign: boolean;
   /** The member had applied this entry when it wrote the latest record. */
   readonly stampIndex: number;
   readonly acknowledgedIndex: number;
@@ -191,14 +195,16 @@ export function* inspect(
       verified && !isSetAside
         ? undefined
         : yield* scanPages(path, { disk, wal, isWellFormed: false }),
-    snapFileIndex: lastSnapFileIndex(disk, options),
+    snapFile: lastSnapFile(disk, options),
+    otherWal: hasOtherLog(disk, options)
+      ? yield* scanWal(disk, `${paths.member}/wal`, {})
+      : undefined,
     dropped: { index: droppedIndex, term: termAt(broken, droppedIndex) ?? Infinity },
     records: readOwnRecords(records ?? localRecordsOf(realDisk, options), ids, wal),
   };
 }
 
-/** Reports whether there is a WAL in the default location, although --wal-dir names another. */
-export function hasOtherLog(disk: Disk, options: DataDirOptions): boolean {
+function hasOtherLog(disk: Disk, options: DataDirOptions): boolean {
   const { wal } = memberPaths({ ...options, walDir: undefined });
   return resolve(options.walDir ?? wal) !== resolve(wal) && hasWal(disk, wal);
 }
@@ -221,13 +227,13 @@ export function isHalfRestored(
 }
 
 /** Ignores the files that a leader or a recovery may have supplied, which precede their record. */
-export function lastSnapFileIndex(disk: Disk, options: DataDirOptions): number {
+export function lastSnapFile(disk: Disk, options: DataDirOptions): { index: number; term: number } {
   const { snap } = memberPaths(options);
   const names = disk.isDirectory(snap) ? disk.list(snap) : [];
   return names
-    .map((name) => parseSnapName(name)?.index ?? 0)
-    .filter((index) => !names.includes(snapshotDbFileName(index)))
-    .reduce((highest, index) => Math.max(highest, index), 0);
+    .flatMap((name) => parseSnapName(name) ?? [])
+    .filter(({ index }) => !names.includes(snapshotDbFileName(index)))
+    .reduce((last, file) => (file.index > last.index ? file : last), { index: 0, term: 0 });
 }
 
 /** Returns the applied index of the newest commit in which it is readable, or 0. */
@@ -333,14 +339,16 @@ function latestMembers(
 
 function readOwnRecords(records: LocalRecords, ids: Inspection["ids"], wal: WalScan): OwnRecords {
   // A restored member discards the old records when it first starts, and then leaves term 1.
-  const isOwn = (record: LocalRecord<unknown>): boolean =>
-    !(wal.mayBeRestored && wal.hardState?.term === 1) &&
-    !(ids && records.isForeign(record, { ...ids, lastIndex: Infinity }));
+  const all = wal.mayBeRestored && wal.hardState?.term === 1 ? [] : ALL_RECORDS;
+  const own = all.filter(
+    (one) => !(ids && records.isForeign(one, { ...ids, lastIndex: Infinity })),
+  );
   const read = <Value>(record: LocalRecord<Value>) =>
-    isOwn(record) ? records.read(record) : undefined;
-  const files = ALL_RECORDS.filter(isOwn).map((record) => records.inspect(record));
+    own.includes(record) ? records.read(record) : undefined;
+  const files = own.map((record) => records.inspect(record));
   const stamps = files.map((file) => (file.kind === "valid" && file.stamp?.index) || 0);
   return {
+    hasForeign: own.length < all.length,
     stampIndex: maxOf(stamps, 0),
     acknowledgedIndex: read(Records.lostEntries) ?? 0,
     restored: read(Records.restored),

@@ -52,7 +52,7 @@ interface OpenLeaf {
 /** Yields the records in revision order. Only overlapping leaves are in memory together. */
 export function* mergeLeaves(
   leaves: readonly Leaf[],
-  onProgress?: (done: number, total: number) => void,
+  onProgress?: (done: number, total: number, text: string) => void,
 ): Generator<MergedRecord, void> {
   const waiting = leaves.toSorted((a, b) => compareRevisions(b, a));
   let open: OpenLeaf[] = [];
@@ -70,7 +70,7 @@ export function* mergeLeaves(
     while (waiting.length > 0 && (!next || compareRevisions(waiting.at(-1)!, next) <= 0)) {
       const leaf = openLeaf(waiting.pop()!);
       if (leaf.records.length === 0) cover(leaf);
-      onProgress?.(leaves.length - waiting.length, leaves.length);
+      onProgress?.(leaves.length - waiting.length, leaves.length, "reading records");
       open.push(leaf);
       consider(leaf);
     }

@@ -126,21 +126,31 @@ export function findLoss(inspection: Inspection): Damage | undefined {
   // A usable database is a better witness than the rest, which may be left over from another log.
   if (pages === undefined && appliedIndex > 0) return undefined;
   const { index, term: pageTerm, revision } = pageEvidence(pages);
-  const { members, snapFileIndex, dropped } = inspection;
+  const { snapFile, dropped } = inspection;
   const witness = [
     index > wal.lastIndex && `a page of ${database.path} has applied entry ${index}`,
     pageTerm > (termAt(wal, index) ?? pageTerm) &&
       `a page of ${database.path} has a later leader's entry ${index}`,
     revision > maxRevision(inspection) && `a page of ${database.path} has revision ${revision}`,
-    members.length === 1 &&
-      snapFileIndex > wal.lastIndex &&
-      `there is a .snap file for entry ${snapFileIndex}`,
+    snapFile.index > wal.lastIndex && `there is a .snap file for entry ${snapFile.index}`,
     pages &&
       records.stampIndex > wal.lastIndex &&
       `a local record was written at entry ${records.stampIndex}`,
     dropped.index > wal.lastIndex && `a *.wal.broken file has entry ${dropped.index}`,
   ].find(Boolean);
   return witness ? { path, problem: `${witness}, but ${ends}` } : undefined;
+}
+
+/** Names a file that seems to have been written beside another WAL. */
+export function findStrayFile({ wal, otherWal, snapFile, records }: Inspection): string | false {
+  if (otherWal?.mayBeRestored) return "a second WAL, which a restore without --wal-dir has left";
+  if (records.hasForeign || (records.restored && !wal.mayBeRestored && reachFrom(wal, 0) > 0))
+    return "the local records of another history";
+  // The WAL records each .snap file, unless a crash has intervened. Only a restore's has term 1.
+  const { index, term } = snapFile;
+  const next = wal.snapshots.find((snapshot) => snapshot.index >= index);
+  const fits = term === termAt(wal, index) && (next ? next.index === index : term > 1);
+  return !fits && Boolean(termAt(wal, index)) && "a .snap file of another history";
 }
 
 /** Returns an upper bound for the revision at the WAL's end. An entry creates at most one. */

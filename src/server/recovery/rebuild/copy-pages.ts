@@ -67,9 +67,7 @@ export function copySmallBuckets(backend: Backend, roots: readonly Root[], doubt
 /** Gives `evidence` its anchors. Returns the checksum of the records in the newest root's tree. */
 export function* surveyRecords({ scan, evidence, onProgress }: PageSources): Steps<number> {
   let treeChecksum = 0;
-  for (const { copies } of mergeLeaves(scan.leaves, (done, total) =>
-    onProgress?.(done, total, "reading records"),
-  )) {
+  for (const { copies } of mergeLeaves(scan.leaves, onProgress)) {
     const { main, sub, isTombstone } = copies[0]!;
     const bytes = copies.find(({ standing }) => standing === "current")?.bytes;
     if (bytes)
@@ -105,9 +103,7 @@ export function* copyRecords(
   let [count, checksum] = [0, 0];
   let previous = { main: 1, sub: -1, isLastOfTxn: true };
 
-  for (const { copies, isOmitted, coveredUntil } of mergeLeaves(scan.leaves, (done, total) =>
-    onProgress?.(done, total, "copying records"),
-  )) {
+  for (const { copies, isOmitted, coveredUntil } of mergeLeaves(scan.leaves, onProgress)) {
     const record = bestCopy(copies, evidence);
     const { main, sub, isTombstone, bytes, key, lease } = record;
     const logged = isTombstone ? undefined : evidence.findPut(key, record.value);

@@ -13,16 +13,10 @@ import { removeQuietly } from "../../../io/io.ts";
 import { attempt, isProgrammingError, runInSlices, type Task } from "../../../io/task.ts";
 import { checkDiskSpace, DiskSpaceError, WAL_RESERVE_BYTES } from "../../../storage/disk-space.ts";
 import { reachFrom, termAt } from "../../../storage/wal/scan.ts";
-import {
-  type Commit,
-  hasOtherLog,
-  type Inspection,
-  readCommits,
-  verifyCommit,
-} from "../inspect/inspection.ts";
+import { type Commit, type Inspection, readCommits, verifyCommit } from "../inspect/inspection.ts";
 import { pageEvidence } from "../inspect/leaf-merge.ts";
 import { type Leaf, type PageScan, scanPages } from "../inspect/page-scan.ts";
-import { findLoss, isForeign, isRejected } from "../judge/plan.ts";
+import { findLoss, findStrayFile, isForeign, isRejected } from "../judge/plan.ts";
 import { CONFIRMED, contradictedIf, type Facts, unknownIf, weakest } from "../judge/verdict.ts";
 import { Doubts } from "./doubts.ts";
 import { checkArchive, fetchOwnBackup } from "./own-backup.ts";
@@ -104,10 +98,8 @@ export function* findBases(inspection: Inspection): Steps<Base[]> {
 }
 
 /** Adds an intact state of the same history to a scan. The newer of the two supplies the tree. */
-function withState(scan: PageScan, state: PageScan): PageScan {
-  const root = state.roots[0]!;
-  const own = state.leaves.filter(({ standing }) => standing === "current");
-  const intact = { ...state, leaves: own.map((leaf) => ({ ...leaf, isVerified: true })) };
+function withState(scan: PageScan, intact: PageScan): PageScan {
+  const root = intact.roots[0]!;
   const later = scan.roots.filter(({ index }) => index > root.index);
   const [newer, older] = later.length > 0 ? [scan, intact] : [intact, scan];
   const free = older.leaves.map((leaf): Leaf => ({ ...leaf, standing: "free" }));
@@ -133,30 +125,31 @@ class Rebuild {
 
   *run(): Task<Rebuilt> {
     const inspection = this.#inspection;
-    const { wal, database } = inspection;
+    const { wal, database, dropped } = inspection;
     const { path, mode, lastIndex } = this.#options;
     const scan =
       (database.corruption && inspection.pages) ||
       (yield* this.#scan(database.path, !database.corruption));
-    const pages = pageEvidence(mode === "intact" ? undefined : scan);
-    const loss = findLoss({ ...inspection, pages: mode === "intact" ? undefined : scan });
-    const backup = mode === "intact" ? CONFIRMED : yield* checkArchive(this.#deps, inspection);
+    const pages = pageEvidence(scan);
+    const loss = findLoss({ ...inspection, pages: scan });
+    const backup = yield* checkArchive(this.#deps, inspection);
     const isEndLost = loss !== undefined || backup.status === "contradicted";
     // Each remaining entry creates at most one revision.
     const isBehindPages = ({ index, revision }: Draft): boolean =>
       !isRejected(inspection) && revision + Math.max(0, wal.lastIndex - index) < pages.revision;
 
     let draft = yield* this.#replayBestBase(scan, isEndLost);
-    if (
-      mode !== "replay" &&
-      (!draft || draft.index < Math.max(lastIndex, pages.index) || isBehindPages(draft))
-    )
+    const isOutdated =
+      draft && mode === "salvage" && (draft.index < pages.index || isBehindPages(draft));
+    if (mode !== "replay" && (!draft || draft.index < lastIndex || isOutdated))
       draft = yield* this.#salvage(scan, draft);
     if (draft === undefined)
       throw new Error(
         this.#failures.join("; ") || "the WAL does not reach back to an intact state or backup",
       );
     yield* this.#verify(path, "the rebuilt database");
+    // The segment that a recovery has just written has no predecessor and no spare room.
+    const isNew = mode === "intact" && wal.snapshots.at(-1)?.index === wal.lastIndex;
     const end = weakest(
       contradictedIf(loss, loss?.problem ?? ""),
       draft.facts.end,
@@ -165,19 +158,18 @@ class Rebuild {
         isBehindPages(draft),
         `the database's pages have revision ${pages.revision}, which the WAL does not reach`,
       ),
-      unknownIf(
-        mode !== "intact" && wal.isLastSegmentFull,
-        "the last WAL segment is full, so a later one may be missing",
-      ),
+      unknownIf(wal.isLastSegmentFull && !isNew, "a later WAL segment may be missing"),
       // A crash alone does not damage a database, so this write may have been acknowledged.
       unknownIf(
         mode !== "intact" && wal.tornOffset !== undefined,
         "the WAL ends with an incomplete write",
       ),
     );
-    const { dropped } = inspection;
+    const stray = findStrayFile(inspection);
     const history = weakest(
       draft.facts.history,
+      unknownIf(stray, `the data directory has ${stray}`),
+      unknownIf(wal.hasChainBreak && !isNew, "the WAL's segments do not continue each other"),
       contradictedIf(
         mode !== "intact" &&
           dropped.term < (termAt(wal, Math.min(dropped.index, wal.lastIndex)) ?? 0),
@@ -263,7 +255,7 @@ class Rebuild {
   *#replayOn({ name, commit, index, isOwn }: Base, scan: PageScan): Task<Draft> {
     const [deps, inspection] = [this.#deps, this.#inspection];
     const { disk, clock } = deps;
-    const { wal, database, received } = inspection;
+    const { wal, database, received, otherWal } = inspection;
     const { path, mode } = this.#options;
     if (
       commit &&
@@ -288,14 +280,15 @@ class Rebuild {
       const tie = yield* runInSlices(clock, compareWithLog(inspection, state, backend, index));
       // A member that has been running on its database has no better one.
       if (tie === "differs" && !(mode === "intact" && isOwn)) throw new Error(OTHER_HISTORY);
-      const replayed = yield* replay(deps, inspection, {
+      const target = {
         path,
         backend,
         state,
         lastIndex,
         witness,
-        isByQuorate: commit?.hasChecksums === true,
-      });
+        isByQuorate: commit?.hasChecksums,
+      };
+      const replayed = yield* replay(deps, inspection, target);
       const overlap = usesPages
         ? yield* runInSlices(clock, compareWithPages(scan, backend))
         : undefined;
@@ -350,14 +343,7 @@ class Rebuild {
             !isMatch && (tie === "doubtful" || tie === "differs"),
             `${name} lacks values that the WAL has written`,
           ),
-          unknownIf(
-            !isMatch && index < wal.chainBreakIndex && replayed.index > wal.chainBreakIndex,
-            "the WAL's segments do not continue each other",
-          ),
-          unknownIf(
-            !isMatch && mode !== "intact" && hasOtherLog(disk, inspection.options),
-            "the data directory has a second WAL, which a restore without --wal-dir may have left",
-          ),
+          unknownIf(!isMatch && usesPages && otherWal, "the data directory has a second WAL"),
           unknownIf(isDisputed, "the database looks intact, but differs from the WAL"),
         ),
         continuity: contradictedIf(
@@ -380,7 +366,7 @@ class Rebuild {
     let merged = scan;
     if (base?.index) {
       deps.disk.rename(path, path + BASE);
-      merged = withState(scan, yield* this.#scan(path + BASE, /* isWellFormed */ true));
+      merged = withState(scan, yield* this.#scanCopy(path + BASE));
     }
     for (const [donor, { name, isOwn }] of this.#donors) {
       // A record that both have shows that they share their history up to its revision.
@@ -393,20 +379,20 @@ class Rebuild {
             '--snapshot, or restore the snapshot alone with "etcdutl snapshot restore"',
         );
       }
-      for (const leaf of (yield* this.#scan(donor, /* isWellFormed */ true)).leaves) {
-        if (
-          leaf.standing === "current" &&
-          (isOwn || (leaf.page && leaf.lastMain <= sharedRevision))
-        )
-          donated.push({ ...leaf, standing: "free", isVerified: true });
+      for (const leaf of (yield* this.#scanCopy(donor)).leaves) {
+        if (isOwn || (leaf.page && leaf.lastMain <= sharedRevision))
+          donated.push({ ...leaf, standing: "free" });
       }
       for (const key of hasForked ? [] : keys) this.#correctedKeys.add(key);
       if (sharedRevision > 0) sources.push(`${name}, for records that the database has lost`);
     }
-    const usable = this.#hasForked ? { ...inspection, wal: { ...wal, runs: [] } } : inspection;
+    const isOnBase = merged.roots[0] !== root;
+    const usable = { ...inspection };
+    if (this.#hasForked) usable.wal = { ...wal, runs: [] };
+    if (isOnBase) usable.database = { ...database, isOutdated: false, corruption: undefined };
     const draft = yield* salvage(deps, usable, { ...this.#options, scan: merged, donated });
     // The base's checksum is our own, and does not vouch for what it was made from.
-    const { facts } = base && merged.roots[0] !== root ? base : draft;
+    const { facts } = base && isOnBase ? base : draft;
     const integrity = weakest(draft.facts.integrity, facts.integrity);
     const history = weakest(
       contradictedIf(
@@ -421,7 +407,6 @@ class Rebuild {
         root && root.term > (termAt(wal, root.index) ?? Infinity),
         "the WAL ends with entries that a later leader had overwritten",
       ),
-      draft.facts.history,
       facts.history,
       unknownIf(
         this.#donors.has(path + REJECTED),
@@ -433,6 +418,12 @@ class Rebuild {
       facts: { ...draft.facts, history, integrity, rules: facts.rules },
       sources: [...(base?.sources ?? []), ...draft.sources, ...sources],
     };
+  }
+
+  *#scanCopy(path: string): Task<PageScan> {
+    const scan = yield* this.#scan(path, /* isWellFormed */ true);
+    const tree = scan.leaves.filter(({ standing }) => standing === "current");
+    return { ...scan, leaves: tree.map((leaf) => ({ ...leaf, isVerified: true })) };
   }
 
   *#scan(path: string, isWellFormed: boolean): Task<PageScan> {

@@ -60,7 +60,7 @@ interface ReplayTarget {
   readonly state: State;
   readonly lastIndex: number;
   /** True if Quorate has applied the state's last entry. */
-  readonly isByQuorate: boolean;
+  readonly isByQuorate: boolean | undefined;
   /** A root of the old database, whose state the replay should reproduce on its way. */
   readonly witness?: Root | undefined;
 }

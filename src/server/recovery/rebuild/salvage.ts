@@ -111,8 +111,11 @@ function* fill(
   const { clock, onProgress } = deps;
   const { wal, database } = sources;
   const { path, lastIndex, scan, backend, evidence } = options;
-  const { roots, treeRevision, isWellFormed } = scan;
-  const [root] = roots;
+  const { treeRevision, isWellFormed } = scan;
+  const [root] = scan.roots;
+  const checksum = root && verifiedRecordsChecksum(root);
+  // The checksum shows that an unreadable bucket was empty, so no older root may stand in for it.
+  const roots = checksum === undefined ? scan.roots : [root!];
   const index = root?.index ?? 0;
   const doubts = new Doubts();
 
@@ -121,7 +124,7 @@ function* fill(
   const source = copyAccess(backend, roots);
   assert((source?.index ?? 0) <= index, "the users are ahead of the keys", source?.index, index);
   const copied = yield* copyRecords({ scan, evidence, onProgress }, { backend, doubts });
-  const isMatch = root !== undefined && copied.checksum === verifiedRecordsChecksum(root);
+  const isMatch = copied.checksum === checksum;
   if (isMatch) doubts.clear();
   const state = yield* loadOffline(deps, backend);
   const revision = state.mvcc.currentRevision;
@@ -143,11 +146,10 @@ function* fill(
   )
     throw otherHistoryError(sources);
 
+  const mayBePlaced = isWellFormed && database.isOutdated;
   const isTied =
     index === 0 ||
-    (isAligned
-      ? tie === "agrees" && !(isWellFormed && database.isOutdated)
-      : evidence.lastAnchorIndex > 0) ||
+    (!mayBePlaced && (isAligned ? tie === "agrees" : evidence.lastAnchorIndex > 0)) ||
     wal.runs.length === 0 ||
     (tie === "unknown" && !wal.mayBeRestored && root?.term === termAt(wal, index));
   const isUnbroken = reachFrom(wal, index) >= lastIndex;
