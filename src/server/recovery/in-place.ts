@@ -49,11 +49,8 @@ export function* rebuildExactly(
   const { length } = recentRebuilds(deps, inspection);
   if (length >= REBUILDS_PER_HOUR)
     throw new Error(`it was rebuilt ${length} times in the last hour, so check the disk`);
-  const rebuilt = yield* rebuild(deps, inspection, {
-    path: scratchPath(inspection),
-    lastIndex,
-    mode: "replay",
-  });
+  const path = scratchPath(inspection);
+  const rebuilt = yield* rebuild(deps, inspection, { path, lastIndex, mode: "replay" });
   const { verdict, reasons } = judge(rebuilt.facts);
   if (verdict !== "exact") throw new Error([...reasons, ...rebuilt.failures].join("; "));
   assert(
@@ -65,7 +62,7 @@ export function* rebuildExactly(
   return rebuilt;
 }
 
-function scratchPath({ options }: Inspection): string {
+export function scratchPath({ options }: Inspection): string {
   return `${memberPaths(options).snap}/tmp-rebuilt.db`;
 }
 

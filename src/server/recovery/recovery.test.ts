@@ -192,6 +192,15 @@ test("a matching checksum does not vouch for a later segment of another cluster"
   assert.match(await startupError(cluster), /do not continue each other/);
 });
 
+test("a damaged WAL is not trimmed to fit another cluster's database", async () => {
+  const cluster = stoppedWithoutDatabase("a", 1000);
+  const other = writeTwice(TestCluster.started({ size: 1 }), "b", 40);
+  const image = imageOf(cluster.diskOf(1)).set(DATABASE, other.get(DATABASE)!);
+  image.get(segmentsOf(image)[1]!)!.fill(0, 1024, 1536);
+  writeImage(cluster.diskOf(1), image);
+  assert.match(await startupError(cluster), /not from the same history/);
+});
+
 /** Stops the cluster, and returns member 1's files as they were after the first `count` writes. */
 function writeTwice(cluster: TestCluster, prefix: string, count: number): Image {
   write(cluster, prefix, count);
@@ -209,7 +218,9 @@ for (const hasDatabase of [true, false]) {
     const snapFiles = [...imageOf(cluster.diskOf(1))].filter(([path]) => path.endsWith(".snap"));
     writeImage(cluster.diskOf(1), new Map([...early, ...snapFiles]));
     if (!hasDatabase) cluster.diskOf(1).remove(DATABASE);
-    assert.match((await runRecover(cluster, 1)).report.reasons.join(), /there is a .snap file/);
+    const { reasons, access } = (await runRecover(cluster, 1)).report;
+    assert.match(reasons.join(), /there is a .snap file/);
+    if (!hasDatabase) assert.equal(access.status, "unknown");
   });
 }
 

@@ -96,15 +96,14 @@ function describe(rebuilt: Rebuilt, state: State): RecoveryReport {
     const prefix = keyCounts.size < MAX_PREFIXES || keyCounts.has(found) ? found : "";
     keyCounts.set(prefix, (keyCounts.get(prefix) ?? 0) + 1);
   }
-  const mayLackChanges = facts.history !== CONFIRMED || (authStore.revision > 1 && isEndOpen);
+  // Authentication may also have been set up in the part that is lost.
+  const mayHaveUsers = authStore.revision > 1 || facts.history !== CONFIRMED || !hasCurrentPages;
+  const isUnsure = mayHaveUsers && judgment.verdict !== "exact";
   return {
     ...rebuilt,
     ...judgment,
     loss,
-    access: weakest(
-      facts.access,
-      unknownIf(mayLackChanges, "the last changes to them may be lost"),
-    ),
+    access: weakest(facts.access, unknownIf(isUnsure, "they may be outdated or lost")),
     isAuthEnabled: authStore.isEnabled,
     keyCounts,
     keys: doubts.keys,

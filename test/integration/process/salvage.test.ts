@@ -170,6 +170,15 @@ test("a snapshot from before authentication was enabled does not turn it off", a
   assert.ok((await recoverImage(image, { snapshot: fileOf(snapshot) })).report.isAuthEnabled);
 });
 
+test("a snapshot whose authentication may have been flipped off is no base", async () => {
+  const snapshot = withoutChecksums(
+    (db) => replaceAll(db, "authEnabled\x01", "authEnabled\0"),
+    older,
+  );
+  const image = withDatabase((db) => db.fill(0));
+  await assert.rejects(recoverImage(image, { snapshot: fileOf(snapshot) }), /without --snapshot/);
+});
+
 test("without a WAL, all keys return, but the end is open", async () => {
   const image = new Map([...intact].filter(([name]) => !segments.includes(name)));
   const { report, found, self } = await recoverImage(image);

@@ -146,11 +146,7 @@ const NOWHERE: Revision = { main: 0, sub: 0 };
 const view = new KeyValueView();
 
 /** Returns undefined, or throws, unless the element is a record as etcd would write it. */
-function readRecord(
-  { standing, isVerified = false }: Leaf,
-  page: Page,
-  at: number,
-): RecordCopy | undefined {
+function readRecord(leaf: Leaf, page: Page, at: number): RecordCopy | undefined {
   const revision = revisionAt(page, at);
   if (revision === undefined) return undefined;
   const { main, sub } = revision;
@@ -181,8 +177,8 @@ function readRecord(
     key,
     value,
     lease,
-    standing,
-    isVerified,
+    standing: leaf.standing,
+    isVerified: leaf.isVerified === true,
     mayBeTorn: false,
     looksTorn: false,
   };

@@ -11,6 +11,7 @@ import { dirname } from "node:path/posix";
 import type { Steps } from "../../../base/job.ts";
 import { removeQuietly } from "../../../io/io.ts";
 import { attempt, isProgrammingError, runInSlices, type Task } from "../../../io/task.ts";
+import { ROOT } from "../../../state/auth/auth-store.ts";
 import { checkDiskSpace, DiskSpaceError, WAL_RESERVE_BYTES } from "../../../storage/disk-space.ts";
 import { reachFrom, termAt } from "../../../storage/wal/scan.ts";
 import { type Commit, type Inspection, readCommits, verifyCommit } from "../inspect/inspection.ts";
@@ -277,6 +278,10 @@ class Rebuild {
     const lastIndex = Math.max(this.#options.lastIndex, witness?.hasChecksums ? witness.index : 0);
     const { tie, replayed, overlap } = yield* withBackend(deps, path, function* (backend) {
       const state = yield* loadOffline(deps, backend);
+      const { authStore } = state;
+      // One flipped bit would look like this, and would let every denied request through.
+      if (commit?.hasChecksums === false && !authStore.isEnabled && authStore.isRoot(ROOT))
+        throw new Error("no checksum confirms that authentication was disabled");
       const tie = yield* runInSlices(clock, compareWithLog(inspection, state, backend, index));
       // A member that has been running on its database has no better one.
       if (tie === "differs" && !(mode === "intact" && isOwn)) throw new Error(OTHER_HISTORY);
@@ -307,9 +312,7 @@ class Rebuild {
       this.#hasForked ||= isProven && overlap?.hasForked === true;
       disk.rename(path, path + REJECTED);
       this.#donors.set(path + REJECTED, { name: "a replay of the WAL", isOwn: false });
-      throw new Error(
-        "replaying the WAL on it does not reproduce the database's checksum or contents",
-      );
+      throw new Error("a replay does not reproduce the database's checksum or contents");
     }
     if (commit && this.#donors.has(commit.path))
       this.#donors.set(commit.path, { name, isOwn: true });

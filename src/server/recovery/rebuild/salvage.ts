@@ -146,19 +146,16 @@ function* fill(
   )
     throw otherHistoryError(sources);
 
-  const mayBePlaced = isWellFormed && database.isOutdated;
-  const isTied =
-    index === 0 ||
-    (!mayBePlaced && (isAligned ? tie === "agrees" : evidence.lastAnchorIndex > 0)) ||
-    wal.runs.length === 0 ||
+  const fitsLog =
+    (isAligned ? tie === "agrees" : evidence.lastAnchorIndex > 0) ||
     (tie === "unknown" && !wal.mayBeRestored && root?.term === termAt(wal, index));
+  const mayBePlaced = isWellFormed && database.isOutdated;
+  const isTied = index === 0 || wal.runs.length === 0 || (fitsLog && !mayBePlaced);
   const isUnbroken = reachFrom(wal, index) >= lastIndex;
   const usersIndex = source?.index ?? 0;
   // Only a state that a checksum confirms, and that the WAL continues, may authorize new users.
   const isProven = isMatch && isTied && isUnbroken && source === root;
-  const nextChange = isProven
-    ? undefined
-    : evidence.authChangeIndexes.find((at) => at > usersIndex);
+  const nextChange = evidence.authChangeIndexes.find((at) => at > usersIndex && !isProven);
   const usersUntil =
     usersIndex && Math.min(reachFrom(wal, usersIndex), (nextChange ?? Infinity) - 1);
   const settle = () =>
