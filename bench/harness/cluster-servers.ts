@@ -34,8 +34,6 @@ interface ClusterOptions {
   readonly flags?: readonly string[];
   /** Added round-trip time between members. Client connections are not delayed. */
   readonly rttMs?: number;
-  /** Replaces the first member's binary, for example with a script that wraps it. */
-  readonly firstProgram?: string;
   /** Each member's CPU limit. */
   readonly millicores?: number;
 }
@@ -83,19 +81,10 @@ export class BenchCluster {
   static async start(
     kind: ServerKind,
     binaries: Binaries,
-    {
-      members = 3,
-      tls,
-      peerTls,
-      flags = [],
-      rttMs = 0,
-      firstProgram,
-      millicores,
-    }: ClusterOptions = {},
+    { members = 3, tls, peerTls, flags = [], rttMs = 0, millicores }: ClusterOptions = {},
   ): Promise<BenchCluster> {
     const directory = mkdtempSync(join(tmpdir(), `quorate-bench-cluster-${kind}-`));
     const programs = Array<string>(members).fill(binaryOf(kind, binaries));
-    if (firstProgram !== undefined) programs[0] = firstProgram;
     const cluster = await ProcessCluster.start(directory, programs, {
       flags: ["--log-level=error", ...(peerTls ? peerTlsFlags(peerTls) : []), ...flags],
       hasPeerTlsFlags: peerTls !== undefined,

@@ -26,7 +26,6 @@ export interface FaultyMember {
   /** For `hungDisk`, it must be the mount point of `mountDisk`. */
   readonly dataDir: string;
   readonly peerPort: number;
-  readonly otherPeerPorts: readonly number[];
 }
 
 export type Fault = (member: FaultyMember) => HostChange;
@@ -59,16 +58,10 @@ export const pausedProcess: Fault = ({ pid }) => ({
   undo: `kill -CONT ${pid}`,
 });
 
-export const lossyLink =
-  (lossPercent: number): Fault =>
-  (member) =>
-    dropPackets(member, `numgen random mod 100 < ${lossPercent}`);
-
-export const oneWayPartition: Fault = (member) => dropPackets(member, "");
-
 /**
- * Drops all packets between the member and `peers`, in both directions. As in `dropPackets`, the
- * output hook identifies the connections and the input hook drops their packets.
+ * Drops all packets between the member and `peers`, in both directions. They are dropped on input,
+ * because TCP would notice a drop on output immediately. Only the output hook knows a packet's
+ * sender, so it records the connections.
  */
 export const partitionFrom =
   (peers: readonly FaultyMember[]): Fault =>
@@ -92,33 +85,6 @@ export const partitionFrom =
   }`;
     return { apply: `echo '${rules}' | nft -f -`, undo: `nft delete table ${table}` };
   };
-
-/**
- * Drops the packets that the member sends to its peers, if they match the nftables expression
- * `condition`. They are dropped on input, because TCP would notice a drop on output immediately.
- * Only the output hook knows a packet's sender, so it records the connections that the member
- * dials.
- */
-function dropPackets(member: FaultyMember, condition: string): HostChange {
-  const table = `ip quorate_test_${member.groupId}`;
-  const rules = `table ${table} {
-    set dialed { type inet_service . inet_service; flags dynamic; size 65535; }
-    chain output {
-      type filter hook output priority 0;
-      tcp dport { ${member.otherPeerPorts.join()} } meta skgid ${member.groupId} add @dialed { tcp sport . tcp dport }
-    }
-    chain input {
-      type filter hook input priority 0;
-      tcp sport . tcp dport @dialed ${condition} counter drop
-      iif lo tcp sport ${member.peerPort} ${condition} counter drop
-    }
-  }`;
-  return {
-    apply: `echo '${rules}' | nft -f -`,
-    verify: `nft list table ${table} | grep -q 'packets [1-9]'`,
-    undo: `nft delete table ${table}`,
-  };
-}
 
 /**
  * Applies a change. The result's `end` undoes it.

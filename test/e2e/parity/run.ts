@@ -289,13 +289,11 @@ class Run {
 
   #hostOf(index: number): FaultyMember {
     const { pid, config } = this.#cluster.members[index]!;
-    const ports = this.#cluster.members.map((member) => member.config.proxyPort);
     return {
       pid,
       groupId: this.#groupIds[index]!,
       dataDir: config.dataDir,
       peerPort: config.proxyPort,
-      otherPeerPorts: ports.filter((port) => port !== config.proxyPort),
     };
   }
 
