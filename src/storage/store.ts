@@ -478,10 +478,10 @@ export function encodeCommitHint(hint: CommitHint): Uint8Array {
   return Buffer.concat(HINT_FIELDS.map((field) => uint64Bytes(hint[field])));
 }
 
-/** Returns the copy of the applied index that Quorate's last commit stored in its hint. */
-export function hintedAppliedIndex(view: View): number | undefined {
+/** Returns a field of the hint of Quorate's last commit, even if that is outdated. */
+export function hinted(view: View, field: "appliedIndex" | "txid"): number | undefined {
   const bytes = view.bucket(Bucket.meta)?.get(MetaKey.commitHint);
-  return bytes && readUint64(bytes, HINT_FIELDS.indexOf("appliedIndex") * HINT_FIELD_BYTES);
+  return bytes && readUint64(bytes, HINT_FIELDS.indexOf(field) * HINT_FIELD_BYTES);
 }
 
 /** Returns the hint of the last commit, or undefined if Quorate did not write that commit. */

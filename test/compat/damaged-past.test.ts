@@ -217,7 +217,8 @@ async function trial(past: Past, random: SimRandom, trace: string[]): Promise<st
       const { report } = plan;
       if (plan.isNeedless || plan.isRepeat) return "needless";
       trace.push(reportText(report, "", 10));
-      if (startup === "repaired") assert.equal(report.verdict, "exact", "the verdicts differ");
+      if (startup === "repaired" && !options.snapshot)
+        assert.equal(report.verdict, "exact", "the verdicts differ");
       check(report, read(disk), { truth, maxLostKeys, options });
       return startup === "repaired" ? "automatic" : report.verdict;
     }

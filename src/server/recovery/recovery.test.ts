@@ -201,12 +201,41 @@ test("a damaged WAL is not trimmed to fit another cluster's database", async () 
   assert.match(await startupError(cluster), /not from the same history/);
 });
 
+for (const fate of ["zeroed", "outdated"]) {
+  test(`a last commit whose root page is ${fate} may be ahead of the WAL`, async () => {
+    const cluster = TestCluster.started({ size: 1, options: SMALL });
+    writeTwice(cluster, "k", 5);
+    const disk = cluster.diskOf(1);
+    const [last, previous] = readCommits(disk, DATABASE).map(({ meta }) => meta.root * 4096);
+    const bytes = readFile(disk, DATABASE).fill(0, last! + 8, last! + 4096);
+    if (fate === "outdated") bytes.copyWithin(last! + 8, previous! + 8, previous! + 4096);
+    replaceFile(disk, DATABASE, bytes);
+    replaceInDatabase(cluster, "<k/0>", "<k/1>");
+    assert.match(await startupError(cluster), /last commit is unreadable/);
+  });
+}
+
+for (const witness of ["snapshot", "continuous backup"]) {
+  test(`a ${witness} that no local record vouches for still reveals a lost end`, async () => {
+    const cluster = TestCluster.started({ size: 1, archive: witness !== "snapshot" });
+    const disk = cluster.diskOf(1);
+    const early = writeTwice(cluster, "k", 5);
+    const snapshot = witness === "snapshot" ? disk.open(DATABASE, { mode: "read" }) : undefined;
+    early.delete(DATABASE);
+    writeImage(disk, early);
+    disk.remove("/data/member/quorate-timeline");
+    const { report } = await runRecover(cluster, 1, { snapshot });
+    assert.match(report.reasons.join(), new RegExp(`the ${witness}`));
+  });
+}
+
 /** Stops the cluster, and returns member 1's files as they were after the first `count` writes. */
 function writeTwice(cluster: TestCluster, prefix: string, count: number): Image {
   write(cluster, prefix, count);
   cluster.world.runFor(6000);
   const early = imageOf(cluster.diskOf(1));
   write(cluster, `${prefix}/later`, count);
+  if (cluster.optionsOf(1).backup) cluster.archive.awaitArchived();
   for (const { number } of cluster.nodes) cluster.stop(number);
   return early;
 }

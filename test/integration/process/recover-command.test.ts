@@ -46,7 +46,10 @@ async function recoverWithout(number: number, source = intact): Promise<string> 
 
 test("a short report follows the erased progress line, and has only warnings that apply", async () => {
   const output = await recoverWithout(27);
-  assert.match(output, /\rverifying the files.*\r +\rResult: INEXACT.*\] +\d+% copying the old/s);
+  assert.match(
+    output,
+    /\rverifying the files.*\r +\rCHECK THE USERS[^\n]*\nResult: INEXACT.*\] +\d+% copying the old/s,
+  );
   assert.doesNotMatch(output, /recovery-report|uthentication/);
 });
 

@@ -11,14 +11,16 @@ import type { Logger } from "../../../src/base/log.ts";
 import { UnusableDataError } from "../../../src/base/unusable-data-error.ts";
 import type { Member } from "../../../src/server/member/member.ts";
 import { inspect } from "../../../src/server/recovery/inspect/inspection.ts";
+import { scanPages } from "../../../src/server/recovery/inspect/page-scan.ts";
 import { mayBeOperatorsFile } from "../../../src/server/recovery/judge/plan.ts";
 import { readAppliedIndex } from "../../../src/storage/store.ts";
 import { NO_SNAPSHOT, newestSnapshotsSteps, readLog } from "../../../src/storage/wal/read-log.ts";
+import { scanWal } from "../../../src/storage/wal/scan.ts";
 import { encodeLeaseRevokeRequest } from "../../../src/wire/generated/messages/rpc-lease.ts";
 import { encodeCompactionRequest } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import { require } from "../cluster/violation.ts";
-import { DATABASE, readFile } from "../corruption.ts";
+import { DATABASE, PAGE_BYTES, readFile } from "../corruption.ts";
 import { Rule as JoinRule } from "../features/auto-join.ts";
 import { runRecover } from "../restoring.ts";
 import type { SimDisk } from "../sim-disk.ts";
@@ -211,6 +213,8 @@ export class DamageSimulation {
     const random = this.#random;
     const disk = this.#cluster.diskOf(at);
     const intact = imageOf(disk);
+    const wal = Job.runSync(scanWal(disk, WAL, {}));
+    const [root] = Job.runSync(scanPages(DATABASE, { disk, wal, isWellFormed: true })).roots;
     const before = readStrictly(disk)!;
     this.#lastIndexes.set(at, before.lastIndex);
     const image = imageOf(disk);
@@ -254,7 +258,22 @@ export class DamageSimulation {
       names.includes("db-old") ||
       (names.includes("db-lost-flushes") &&
         mayBeOperatorsFile(Job.runSync(inspect(disk, this.#cluster.optionsOf(at)))));
-    return isWalIntact && !mayLookPlaced && !before.isTorn && isComplete(disk);
+    // What is left of a database must confirm the rebuild, which takes its last root page.
+    const [old, now] = [intact.get(DATABASE)!, image.get(DATABASE)];
+    const pageOf = (bytes: Buffer, id: number) =>
+      bytes.subarray(id * PAGE_BYTES, (id + 1) * PAGE_BYTES);
+    const rootIds = [
+      0,
+      1,
+      root!.id,
+      ...[...root!.buckets].flatMap(([name, bucket]) => (name === "key" ? [] : bucket.root)),
+    ];
+    const isProvable =
+      !now?.length ||
+      (root!.index > 0 &&
+        !root!.isCompacting &&
+        rootIds.every((id) => pageOf(now, id).equals(pageOf(old, id))));
+    return isWalIntact && isProvable && !mayLookPlaced && !before.isTorn && isComplete(disk);
   }
 
   #hasTrace(disk: SimDisk, names: readonly string[], lastIndex: number): boolean {

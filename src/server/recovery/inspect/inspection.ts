@@ -21,7 +21,7 @@ import {
   snapshotDbFileName,
 } from "../../../storage/snapshot/snapshots.ts";
 import type { V2Membership } from "../../../storage/snapshot/v2-store.ts";
-import { hintedAppliedIndex } from "../../../storage/store.ts";
+import { hinted } from "../../../storage/store.ts";
 import { verifySteps } from "../../../storage/verify.ts";
 import { NO_SNAPSHOT, type WalSnapshot } from "../../../storage/wal/read-log.ts";
 import type { WalEntry } from "../../../storage/wal/record.ts";
@@ -57,6 +57,8 @@ export interface Commit {
   readonly term: number;
   /** False if etcd wrote this state, in which case only its structure can be verified. */
   readonly hasChecksums: boolean;
+  /** False if the root page is lost, or is left over from an earlier commit. */
+  readonly hasRoot: boolean;
   readonly hasKeys: boolean;
   /** Reliable only if the commit passes `verifyCommit`. */
   readonly membership: V2Membership | undefined;
@@ -256,8 +258,11 @@ function readCommit(file: File, meta: Meta): Omit<Commit, "path" | "meta"> {
     unlessDamaged(() => readUint64(records.get(Bucket.meta, key) ?? new Uint8Array(8)));
   const index = numberAt(MetaKey.consistentIndex);
   // Quorate stores the index twice, so a flipped bit cannot pass for evidence of lost entries.
-  const isCredible = !hasChecksums(view) || index === unlessDamaged(() => hintedAppliedIndex(view));
+  const isCredible =
+    !hasChecksums(view) || index === unlessDamaged(() => hinted(view, "appliedIndex"));
+  const txid = hasChecksums(view) ? unlessDamaged(() => hinted(view, "txid")) : meta.txid;
   return {
+    hasRoot: isCredible && Boolean(index) && (txid ?? 0) >= meta.txid,
     appliedIndex: isCredible ? index : undefined,
     term: numberAt(MetaKey.term) ?? 0,
     hasChecksums:

@@ -16,7 +16,7 @@ import { ENCRYPTED_SUFFIX } from "../../backup/backup-store.ts";
 import { recoverToIndex } from "../../backup/recovery.ts";
 import { type ReplayDeps, Replayer } from "../../backup/replayer.ts";
 import type { Inspection } from "../inspect/inspection.ts";
-import { CONFIRMED, contradictedIf, type Fact } from "../judge/verdict.ts";
+import { CONFIRMED, contradictedIf, type Fact, unknownIf } from "../judge/verdict.ts";
 import type { RebuildDeps } from "./scratch.ts";
 
 /**
@@ -30,18 +30,20 @@ const NO_BACKUP = "the destination has no backup of this history";
 /** Compares the WAL's end with the entries that this member has archived. */
 export function* checkArchive(deps: RebuildDeps, inspection: Inspection): Task<Fact> {
   const { records, ids, wal } = inspection;
-  if (records.timeline === undefined) return CONFIRMED;
+  const { timeline, lastBackup = "" } = records;
+  if (timeline === undefined && lastBackup === "") return CONFIRMED;
   const listed = yield* attempt(
     withBackups(deps, inspection, LISTING_TIMEOUT_MS, ({ source }) => readCatalog(source)),
   );
   const own =
-    listed instanceof Error ? undefined : listed.find(({ id }) => id === records.timeline);
+    listed instanceof Error
+      ? undefined
+      : listed.find(({ id, backups }) =>
+          timeline ? id === timeline : backups.some(({ name }) => name === basename(lastBackup)),
+        );
   if (own === undefined) {
     const why = listed instanceof Error ? listed.message : NO_BACKUP;
-    return {
-      status: "unknown",
-      reason: `the continuous backup could not be checked for later writes (${why})`,
-    };
+    return unknownIf(timeline !== undefined, `the continuous backup could not be checked (${why})`);
   }
   const isOwn = ({ memberId }: { memberId: string }): boolean =>
     memberId === ids?.memberId.toString(16);

@@ -114,7 +114,7 @@ class Rebuild {
   readonly #failures: string[] = [];
   readonly #correctedKeys = new Set<string>();
   /** The databases that may have records that the pages lack, by path. */
-  readonly #donors = new Map<string, Pick<Base, "name" | "isOwn">>();
+  readonly #donors = new Map<string, Base>();
   /** True if the WAL provably leads to other records than the database has. */
   #hasForked = false;
 
@@ -151,10 +151,16 @@ class Rebuild {
     yield* this.#verify(path, "the rebuilt database");
     // The segment that a recovery has just written has no predecessor and no spare room.
     const isNew = mode === "intact" && wal.snapshots.at(-1)?.index === wal.lastIndex;
+    const ahead = [...this.#donors.values()].find(({ index }) => index > draft.index);
     const end = weakest(
       contradictedIf(loss, loss?.problem ?? ""),
       draft.facts.end,
       contradictedIf(draft.index > wal.lastIndex, `the WAL lacks entry ${draft.index}`),
+      unknownIf(ahead, `${ahead?.name} is ahead of the WAL, so consider restoring it instead`),
+      unknownIf(
+        database.corruption && database.commits[0]?.hasRoot === false,
+        "the database's last commit is unreadable, and may be ahead of the WAL",
+      ),
       contradictedIf(
         isBehindPages(draft),
         `the database's pages have revision ${pages.revision}, which the WAL does not reach`,
@@ -168,9 +174,9 @@ class Rebuild {
     );
     const stray = findStrayFile(inspection);
     const history = weakest(
-      draft.facts.history,
       unknownIf(stray, `the data directory has ${stray}`),
       unknownIf(wal.hasChainBreak && !isNew, "the WAL's segments do not continue each other"),
+      draft.facts.history,
       contradictedIf(
         mode !== "intact" &&
           dropped.term < (termAt(wal, Math.min(dropped.index, wal.lastIndex)) ?? 0),
@@ -239,8 +245,9 @@ class Rebuild {
 
   *#addCopy(path: string, name: string, isOwn: boolean): Task<Base> {
     const commit = yield* this.#verify(path, name);
-    this.#donors.set(path, { name, isOwn: false });
-    return { name, commit, isOwn, index: commit.appliedIndex ?? 0 };
+    const index = commit.appliedIndex ?? 0;
+    this.#donors.set(path, { name, index, isOwn: false });
+    return { name, commit, isOwn, index };
   }
 
   *#verify(path: string, name: string): Task<Commit> {
@@ -256,7 +263,7 @@ class Rebuild {
   *#replayOn({ name, commit, index, isOwn }: Base, scan: PageScan): Task<Draft> {
     const [deps, inspection] = [this.#deps, this.#inspection];
     const { disk, clock } = deps;
-    const { wal, database, received, otherWal } = inspection;
+    const { wal, database, received, otherWal, records } = inspection;
     const { path, mode } = this.#options;
     if (
       commit &&
@@ -270,6 +277,7 @@ class Rebuild {
     if (commit) yield* copyFile(inspection.disk, commit.path, path, commit);
     const usesPages =
       mode !== "intact" && !isRejected(inspection) && !(commit && commit === received);
+    const isByEtcd = commit?.hasChecksums === false;
     // Comparing a commit with its own copy would prove nothing.
     const [root] = scan.roots;
     const after = commit?.path === database.path || database.isOutdated ? index : 0;
@@ -278,21 +286,16 @@ class Rebuild {
     const lastIndex = Math.max(this.#options.lastIndex, witness?.hasChecksums ? witness.index : 0);
     const { tie, replayed, overlap } = yield* withBackend(deps, path, function* (backend) {
       const state = yield* loadOffline(deps, backend);
-      const { authStore } = state;
+      const { authStore, mvcc } = state;
+      if (commit && mvcc.currentRevision < (records.restored?.revision ?? 0))
+        throw new Error(OTHER_HISTORY);
       // One flipped bit would look like this, and would let every denied request through.
-      if (commit?.hasChecksums === false && !authStore.isEnabled && authStore.isRoot(ROOT))
+      if (isByEtcd && !authStore.isEnabled && authStore.isRoot(ROOT))
         throw new Error("no checksum confirms that authentication was disabled");
       const tie = yield* runInSlices(clock, compareWithLog(inspection, state, backend, index));
       // A member that has been running on its database has no better one.
       if (tie === "differs" && !(mode === "intact" && isOwn)) throw new Error(OTHER_HISTORY);
-      const target = {
-        path,
-        backend,
-        state,
-        lastIndex,
-        witness,
-        isByQuorate: commit?.hasChecksums,
-      };
+      const target = { path, backend, state, lastIndex, witness, base: commit };
       const replayed = yield* replay(deps, inspection, target);
       const overlap = usesPages
         ? yield* runInSlices(clock, compareWithPages(scan, backend))
@@ -311,16 +314,20 @@ class Rebuild {
     ) {
       this.#hasForked ||= isProven && overlap?.hasForked === true;
       disk.rename(path, path + REJECTED);
-      this.#donors.set(path + REJECTED, { name: "a replay of the WAL", isOwn: false });
+      this.#donors.set(path + REJECTED, { name: "a replay of the WAL", index, isOwn: false });
       throw new Error("a replay does not reproduce the database's checksum or contents");
     }
     if (commit && this.#donors.has(commit.path))
-      this.#donors.set(commit.path, { name, isOwn: true });
+      this.#donors.set(commit.path, { name, index, isOwn: true });
     for (const key of overlap?.keys ?? []) this.#correctedKeys.add(key);
     const proof = isMatch ? ", which reproduce the database's checksum" : "";
-    // Damage explains a difference only in a file that is damaged.
-    const isDisputed =
-      !isMatch && !database.corruption && (comparison === "other users" || overlap?.keys.size);
+    // Without a matching checksum, the base must be the only state that there is.
+    const hasPages = root?.index || scan.leaves.some(({ page }) => page !== undefined);
+    const isOnlyState =
+      isOwn &&
+      [...this.#donors.values()].every((donor) => donor.isOwn) &&
+      (!usesPages || (commit && commit === database.commits[0]) || !(hasPages || otherWal));
+    const isTied = isMatch || (isOnlyState && (tie === "agrees" || tie === "unknown"));
     return {
       ...replayed,
       doubts: new Doubts(),
@@ -333,22 +340,8 @@ class Rebuild {
       facts: {
         access: CONFIRMED,
         rules,
-        integrity: unknownIf(
-          commit?.hasChecksums === false,
-          `etcd wrote ${name} without checksums`,
-        ),
-        history: weakest(
-          unknownIf(
-            !isOwn && !isMatch,
-            `nothing proves that ${name} is from this cluster, and not from another with the same IDs`,
-          ),
-          unknownIf(
-            !isMatch && (tie === "doubtful" || tie === "differs"),
-            `${name} lacks values that the WAL has written`,
-          ),
-          unknownIf(!isMatch && usesPages && otherWal, "the data directory has a second WAL"),
-          unknownIf(isDisputed, "the database looks intact, but differs from the WAL"),
-        ),
+        integrity: unknownIf(isByEtcd, `etcd wrote ${name} without checksums`),
+        history: unknownIf(!isTied, `no checksum ties ${name} and the WAL to the other files`),
         continuity: contradictedIf(
           replayed.index < this.#options.lastIndex,
           `the WAL lacks entry ${replayed.index + 1}`,
@@ -419,7 +412,7 @@ class Rebuild {
     return {
       ...draft,
       facts: { ...draft.facts, history, integrity, rules: facts.rules },
-      sources: [...(base?.sources ?? []), ...draft.sources, ...sources],
+      sources: [...(base?.sources ?? []), ...draft.sources.slice(Number(isOnBase)), ...sources],
     };
   }
 

@@ -59,8 +59,8 @@ interface ReplayTarget {
   readonly backend: Backend;
   readonly state: State;
   readonly lastIndex: number;
-  /** True if Quorate has applied the state's last entry. */
-  readonly isByQuorate: boolean | undefined;
+  /** Where the state is from. It has checksums if Quorate has applied its last entry. */
+  readonly base: { readonly hasChecksums: boolean } | undefined;
   /** A root of the old database, whose state the replay should reproduce on its way. */
   readonly witness?: Root | undefined;
 }
@@ -77,7 +77,7 @@ export function* replay(
   const last = Math.min(target.lastIndex, reachFrom(sources.wal, after));
   const hasOurVersion = (): boolean =>
     compareMajorMinor(state.members.clusterVersion ?? "3.0", ETCD_VERSION) >= 0;
-  let ourTerm = target.isByQuorate ? termAt(sources.wal, after) : undefined;
+  let ourTerm = target.base?.hasChecksums ? termAt(sources.wal, after) : undefined;
   let hasOurRules = hasOurVersion();
   /** The first request that other rules may have applied, unless it has been confirmed since. */
   let doubtful: WalEntry | undefined;

@@ -185,7 +185,7 @@ function* fill(
     doubts.gaps.add(2, revision);
   backend.resetApplied(index, /* term */ 0);
   const replayed = canReplay
-    ? yield* replay(deps, sources, { path, backend, state, lastIndex, isByQuorate: isMatch })
+    ? yield* replay(deps, sources, { path, backend, state, lastIndex, base: root })
     : undefined;
   const isEndKnown = replayed || (index >= lastIndex && copied.lastRevision === treeRevision);
   const { access, needsAuth } = unproven ?? settle();
