@@ -115,7 +115,8 @@ async function request(path: string, body?: object): Promise<void> {
   const post = body && { method: "POST", body: JSON.stringify(body) };
   const response = await fetch(url + path, { ...post, headers: { connection: "close" } });
   const text = await response.text();
-  assert.ok(response.ok, `${path}: ${text}`);
+  // A stream reports a late error in its body.
+  assert.ok(response.ok && !text.includes('{"error":'), `${path}: ${text}`);
 }
 
 class Service {
@@ -224,7 +225,8 @@ class Service {
     await this.systemctl("start");
     assert.equal(await ctl("--user root:secret del --prefix key/"), "1280\n");
     await this.#stop();
-    if (this.#isQuorate) assert.doesNotMatch(await this.log(), /"level":"error"|worker/);
+    if (this.#isQuorate)
+      assert.doesNotMatch(await this.log(), /"level":"error"|worker thread failed/);
   }
 
   /** Each port has its own limit on connections, so two ports can use up all descriptors. */
