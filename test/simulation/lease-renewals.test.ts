@@ -84,6 +84,28 @@ for (const role of ["leader", "follower"] as const) {
   });
 }
 
+// etcd's Go client gives a lease up if a renewal takes more than about half of the TTL.
+for (const fault of ["killed", "isolated"] as const) {
+  test(`after the leader is ${fault}, renewals wait only for the election`, () => {
+    const cluster = clusterWithLeases(3);
+    const leader = cluster.leader!;
+    const followers = cluster.running.filter((member) => member !== leader);
+    // Slow votes leave the followers without a leader for a while.
+    const disks = followerDisks(cluster);
+    for (const disk of disks) disk.hang();
+    if (fault === "killed") cluster.kill(cluster.numberOf(leader));
+    else cluster.world.network.isolate(BigInt(cluster.numberOf(leader)));
+    const renewals: number[][] = [];
+    while (!followers.some((member) => member.leaseClock.isPrimary)) {
+      assert.ok(renewals.length < 200, "no leader was elected");
+      if (renewals.length === 12) for (const disk of disks) disk.resume();
+      for (const follower of followers) renewals.push(renew(cluster, follower, 1n));
+    }
+    cluster.world.runFor(200);
+    for (const ttls of renewals) assert.deepEqual(ttls, [TTL_SECONDS]);
+  });
+}
+
 test("a renewal at the leader does not wait for the followers' disks", () => {
   const cluster = clusterWithLeases(3);
   const leader = cluster.leader!;

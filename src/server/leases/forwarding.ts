@@ -1,5 +1,6 @@
 // Forwards lease requests to the leader's peer port, because only the leader tracks lease expiry.
-// If the leader changes, the request is retried on the new one until it times out.
+// If the leader changes, the request is retried on the new one until it times out. That must not
+// wait for a timeout, because the election has already used up a part of the client's TTL.
 //
 // If the leader runs Quorate, renewals that arrive in the same event-loop iteration are batched. A
 // leader that runs etcd needs one HTTP request, and therefore one connection, per renewal in
@@ -12,7 +13,7 @@
 
 import { FairQueue } from "../../base/fair-queue.ts";
 import type { Clock, Network, PeerResponse } from "../../io/io.ts";
-import { attempt, sleep, type Task, type TaskScope } from "../../io/task.ts";
+import { attempt, Condition, race, sleep, type Task, type TaskScope } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { Members } from "../../state/members.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -50,8 +51,8 @@ const MAX_QUEUED = 50_000;
 /** Delay before a request without a usable response is retried. */
 const RETRY_MS = 50;
 /**
- * The timeout of one attempt, measured in election timeouts. After that long, the leader may have
- * changed. Renewals and time-to-live requests are idempotent, so retrying is safe.
+ * The timeout of one attempt, measured in election timeouts. Renewals and time-to-live requests are
+ * idempotent, so retrying is safe.
  */
 const ELECTION_TIMEOUTS_PER_ATTEMPT = 2;
 
@@ -130,6 +131,7 @@ export class LeaseForwarding {
   readonly #deps: LeaseForwardingDeps;
   /** Queued requests, by client. `popOldest` serves the clients round-robin. */
   readonly #queue = new FairQueue<LeaseRequest>();
+  readonly #leaderChanged = new Condition();
   #inFlight = 0;
   #isScheduled = false;
   /** The last term whose leader turned out not to support batches. */
@@ -147,6 +149,11 @@ export class LeaseForwarding {
   timeToLive(id: bigint, keys: boolean, client: string, caller: TimeToLiveCaller): void {
     const deadlineMs = this.#newDeadlineMs();
     this.#enqueue({ kind: "timeToLive", id, keys, client, caller, deadlineMs });
+  }
+
+  /** Abandons the attempts that are waiting for the previous leader. */
+  leaderChanged(): void {
+    this.#leaderChanged.notify();
   }
 
   #newDeadlineMs(): number {
@@ -229,7 +236,7 @@ export class LeaseForwarding {
 
   /** Requeues the requests that get no response. They count as in flight until then. */
   *#forward(requests: readonly LeaseRequest[], newExchange: () => Exchange): Task {
-    const { clock, raft, members, memberId, options, isPrimary } = this.#deps;
+    const { clock, raft, members, memberId, isPrimary } = this.#deps;
     const leader = members.find(raft.lead);
     const nowMs = clock.monotonicMs();
     const remainingMs = requests.reduce(
@@ -239,18 +246,17 @@ export class LeaseForwarding {
     let retries = requests;
     this.#inFlight++;
     try {
-      if (leader === undefined) {
-        yield* sleep(clock, Math.min(options.electionMs, remainingMs));
-        return;
-      }
-      if (leader.id !== memberId) {
-        const delivery = yield* this.#queryLeader(leader.peerUrls, newExchange(), remainingMs);
+      if (leader !== undefined && leader.id !== memberId) {
+        const delivery = yield* race([
+          this.#queryLeader(leader.peerUrls, newExchange(), remainingMs),
+          this.#untilReplaced(leader.id),
+        ]);
         retries = delivery?.() ?? requests;
       } else if (isPrimary()) {
         retries = [];
         for (const { caller } of requests) caller.handleLocally();
       }
-      // Otherwise this member was elected, but has not applied all entries of earlier terms yet.
+      // Otherwise there is no leader, or this one has not applied all entries of earlier terms yet.
       if (retries.length > 0) yield* sleep(clock, RETRY_MS);
     } finally {
       this.#inFlight--;
@@ -258,6 +264,10 @@ export class LeaseForwarding {
       for (const request of retries) this.#enqueue(request);
       this.#schedule();
     }
+  }
+
+  *#untilReplaced(leaderId: bigint): Task<undefined> {
+    yield* this.#leaderChanged.until(() => this.#deps.raft.lead !== leaderId);
   }
 
   /** Returns undefined if there is no usable response. */

@@ -105,6 +105,7 @@ export class Reactions implements ApplyListener {
     peers.leaderChanged();
     replication.reads.leaderChanged();
     replication.proposals.onLeaderKnown();
+    this.#deps.leases.forwarding.leaderChanged();
     if (!this.#isQuarantined) cluster.publisher.onLeaderKnown();
   }
 
