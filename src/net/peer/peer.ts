@@ -64,7 +64,7 @@ export class Peer {
 
   /**
    * Sends the message on a stream if one is attached, or else through the pipeline. If the queue is
-   * full, the message is dropped and the peer is reported as unreachable.
+   * full or the peer has exited, the message is dropped and the peer is reported as unreachable.
    */
   send(message: Message): void {
     const { msgapp, message: other } = this.#writers;
@@ -72,6 +72,10 @@ export class Peer {
       if (!msgapp.send(message)) this.#drop(message, "streamMsgAppV2");
     } else if (other.isAttached) {
       if (!other.send(message)) this.#drop(message, "streamMsg");
+    } else if (this.#picker.isRefusedEverywhere) {
+      // The pipeline would dial once for each message. The readers notice when the peer is back.
+      this.#context.metrics.sentFailures.with(this.#peerIdHex).add();
+      this.#context.local.onUnreachable(this.#peerId);
     } else if (!this.#pipeline.send(message)) {
       this.#drop(message, "pipeline");
     }
@@ -103,6 +107,7 @@ export class Peer {
 
   attach(kind: StreamKind, socket: Socket): void {
     this.#writers[kind].attach(socket);
+    this.#picker.clearRefusals();
   }
 
   update(urls: readonly string[]): void {

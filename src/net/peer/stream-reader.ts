@@ -5,13 +5,16 @@
 //     ▲                                          └ error or EOF: log, try the next URL
 //     └──────────── at most 10 times a second ◄──┘
 //
+// While the peer refuses connections, the reader backs off, because failed dials would take a fifth
+// of a small member's CPU quota. The peer ends the backoff by dialing this member when it starts.
+//
 // An idle sender sends periodic keepalive messages ("link heartbeats"), so a read timeout means
 // that the connection is dead.
 
 import type { Socket } from "node:net";
 import type { Counter } from "../../base/metrics.ts";
 import { stallMeter } from "../../io/stall-meter.ts";
-import { sleep, type Task, waitFor } from "../../io/task.ts";
+import { race, sleep, type Task, waitFor } from "../../io/task.ts";
 import { ProtoError } from "../../wire/protobuf/reader.ts";
 import {
   type BodyFraming,
@@ -42,6 +45,8 @@ import type { UrlPicker } from "./url-picker.ts";
 
 /** Limits the body of an error response, which is normally one line. */
 const MAX_ERROR_BODY_BYTES = 4096;
+/** The longest backoff, in redial intervals. It grows by one interval with each refused dial. */
+const MAX_BACKOFF_INTERVALS = 10;
 
 interface StreamReaderDeps {
   readonly context: PeerContext;
@@ -76,11 +81,18 @@ export class StreamReader {
   /** Reads from the peer, and reconnects, until the task is canceled. */
   *run(): Task {
     const { log, clock, timeouts } = this.#deps.context;
+    const { picker } = this.#deps;
     let nextDialMs = 0;
+    let backoffIntervals = 0;
     log.info("started stream reader with remote peer", this.#fields);
     try {
       for (;;) {
         this.#onClosed(yield* this.#readUntilClosed());
+        if (picker.isRefusedEverywhere) {
+          backoffIntervals = Math.min(MAX_BACKOFF_INTERVALS, backoffIntervals + 1);
+          const backoff = sleep(clock, backoffIntervals * timeouts.redialMs);
+          yield* race([backoff, picker.whileRefusedEverywhere()]);
+        } else backoffIntervals = 0;
         // Redial immediately the first time and then once per interval, like etcd's rate limiter.
         const nowMs = clock.monotonicMs();
         const dialMs = Math.max(nowMs, nextDialMs);
@@ -102,8 +114,9 @@ export class StreamReader {
   }
 
   #onUp(): void {
-    const { context, status } = this.#deps;
+    const { context, picker, status } = this.#deps;
     this.#isConnected = true;
+    picker.clearRefusals();
     status.activate();
     const message = "established TCP streaming connection with remote peer";
     context.log.info(message, this.#fields);

@@ -168,6 +168,25 @@ test("a peer whose process has exited is reported as refusing connections", asyn
   assert.equal(a.handlers.refusedIds[0], B);
 });
 
+test("a peer that has exited is not dialed for each message, and its own dial ends the backoff", async (t) => {
+  const log = new RecordingLog();
+  const a = await startNode(A, { log, timeouts: { redialMs: 3_600_000 } });
+  const port = await freePort();
+  a.transport.addPeer(B, [`http://127.0.0.1:${port}`]);
+  await a.handlers.until(() => a.handlers.refusedIds.length === 2);
+  const dials = t.mock.method(Socket.prototype, "connect");
+  a.transport.send([message(a, B)]);
+  assert.equal(dials.mock.callCount(), 0);
+  assert.deepEqual(a.handlers.unreachableIds, [B]);
+
+  const b = await startNode(B, {}, port);
+  b.transport.addPeer(A, [a.url]);
+  const streams = () => log.lines.filter((line) => line.message.startsWith("established"));
+  await until(() => streams().length === 4, "both streams in both directions");
+  a.transport.send([message(a, B)]);
+  await b.handlers.until(() => b.handlers.messages.length === 1);
+});
+
 test("a peer that still listens at one of its URLs is not reported as refusing connections", async () => {
   const again = countdown(6);
   const url = await fakePeer((socket) => {

@@ -1,11 +1,14 @@
 // Selects one of a peer's URLs. All connections to the peer share the selection, and a failure
 // advances it to the next URL.
 
+import { Condition, type Task } from "../../io/task.ts";
+
 export class UrlPicker {
   #urls: readonly string[];
   #currentIndex = 0;
   /** The URLs at which the last connection attempt failed with ECONNREFUSED. */
   readonly #refusedUrls = new Set<string>();
+  readonly #refusalsCleared = new Condition();
 
   constructor(urls: readonly string[]) {
     this.#urls = urls;
@@ -14,7 +17,7 @@ export class UrlPicker {
   update(urls: readonly string[]): void {
     this.#urls = urls;
     this.#currentIndex = 0;
-    this.#refusedUrls.clear();
+    this.clearRefusals();
   }
 
   /** Returns the URL to use now; "" if the peer has no URLs. */
@@ -37,7 +40,17 @@ export class UrlPicker {
    */
   recordAttempt(url: string, isRefused: boolean): void {
     if (isRefused) this.#refusedUrls.add(url);
-    else this.#refusedUrls.clear();
+    else this.clearRefusals();
+  }
+
+  /** Called on any sign that the peer may be running again. */
+  clearRefusals(): void {
+    this.#refusedUrls.clear();
+    this.#refusalsCleared.notify();
+  }
+
+  whileRefusedEverywhere(): Task {
+    return this.#refusalsCleared.until(() => !this.isRefusedEverywhere);
   }
 
   /** True if every URL has failed with ECONNREFUSED. False if the peer has no URLs. */
