@@ -119,6 +119,7 @@ export class SegmentFiles {
       const progress =
         (this.#offset - this.#prepareAtOffset) / (this.#segmentBytes - this.#prepareAtOffset);
       this.#next.targetProgress = PREALLOCATION_SPEED_FACTOR * progress;
+      if (this.#isSparse) this.#next.followLogWrite();
     }
     return false;
   }
@@ -303,6 +304,13 @@ const CHUNK_BYTES = 256 * 1024;
 const CATCH_UP_CHUNK_BYTES = 4 * CHUNK_BYTES;
 /** The pause between chunks. At this pace, 64 MB takes about a second. */
 const PAUSE_MS = 4;
+/**
+ * Filling a segment takes about 200 ms of CPU time, and each write to a sparse one costs a little
+ * extra. A member that has just started therefore fills a chunk for every few writes to its log.
+ * At full pace, one with a small CPU limit would be throttled while it catches up.
+ */
+const LOG_WRITES_PER_CHUNK = 4;
+const MAX_PAUSE_MS = 250;
 
 const zeros = new Uint8Array(CATCH_UP_CHUNK_BYTES);
 
@@ -324,6 +332,9 @@ class SegmentPreallocator {
   #writingBytes = 0;
   #isClosed = false;
   #pause: Timer | undefined;
+  #pauseMs = PAUSE_MS;
+  readonly #createdMs: number;
+  #logWriteCount = 0;
   #onTaken: TakeCallback | undefined;
 
   constructor(options: {
@@ -340,6 +351,13 @@ class SegmentPreallocator {
     this.path = options.path;
     this.#sizeBytes = options.sizeBytes;
     this.#durable = options.durable;
+    this.#createdMs = options.clock.monotonicMs();
+  }
+
+  /** Adapts the pace to the average time between the calls. See `LOG_WRITES_PER_CHUNK`. */
+  followLogWrite(): void {
+    const intervalMs = (this.#clock.monotonicMs() - this.#createdMs) / ++this.#logWriteCount;
+    this.#pauseMs = Math.min(MAX_PAUSE_MS, Math.max(PAUSE_MS, LOG_WRITES_PER_CHUNK * intervalMs));
   }
 
   /** True once the whole file has been filled with zeros. */
@@ -449,7 +467,7 @@ class SegmentPreallocator {
     this.#filledBytes += writtenBytes;
     if (this.#onTaken !== undefined) this.#handOver();
     else if (this.#isBehind) this.#writeZeros();
-    else this.#pause = this.#clock.after(PAUSE_MS, this.#writeZeros);
+    else this.#pause = this.#clock.after(this.#pauseMs, this.#writeZeros);
   };
 
   #fail(error: Error): void {

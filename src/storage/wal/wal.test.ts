@@ -226,6 +226,20 @@ describe("Wal", () => {
     assert.equal(fixture.contents().entries.length, index);
   });
 
+  it("leaves a sparse segment at a pace that follows the rate of writes", () => {
+    for (const intervalMs of [2, 25]) {
+      const fixture = new Fixture(16 * 1024 * 1024);
+      const wal = fixture.create();
+      let index = 1;
+      fixture.append(wal, [entry(index, 1, 1024 * 1024)]);
+      while (listSegments(fixture.disk, "/m/wal").length === 1 && index < 1000) {
+        fixture.world.runFor(intervalMs);
+        fixture.append(wal, [entry(++index)]);
+      }
+      assert.ok(index > 150 && index < 400, `${index} writes, one every ${intervalMs} ms`);
+    }
+  });
+
   it("starts every segment with the latest hard state", () => {
     const fixture = new Fixture(4096);
     const wal = fixture.create();
