@@ -9,16 +9,16 @@ const LIMITS = { waiting: 4, active: 2 };
 /** Records the events of a queue's handshakes by name. */
 class QueueHarness {
   readonly clock: SteppedClock = new SteppedClock();
-  readonly queue: HandshakeQueue = new HandshakeQueue(
-    this.clock,
-    LIMITS,
-    () => this.otherWorkMs / 1000,
-  );
+  readonly queue: HandshakeQueue;
   events: string[] = [];
   /** Time that the thread has spent on work other than handshakes. */
   otherWorkMs = 0;
   /** Time that OpenSSL needs for each handshake. */
   costMs = 0;
+
+  constructor(limits = LIMITS) {
+    this.queue = new HandshakeQueue(this.clock, limits, () => this.otherWorkMs / 1000);
+  }
 
   add(name: string, remoteAddress = "10.0.0.1"): Handshake {
     return this.queue.add({ remoteAddress } as Socket, {
@@ -38,18 +38,34 @@ class QueueHarness {
   }
 }
 
-test("one handshake starts per iteration, round-robin by address and newest first", async () => {
+test("one handshake starts per iteration, round-robin by address", async () => {
   const harness = new QueueHarness();
   for (const name of ["a1", "a2"]) harness.queue.markReady(harness.add(name));
   harness.queue.markReady(harness.add("b1", "10.0.0.2"));
   const silent = harness.add("silent");
-  assert.deepEqual([await harness.runIteration(), await harness.runIteration()], [["a2"], ["b1"]]);
+  assert.deepEqual([await harness.runIteration(), await harness.runIteration()], [["a1"], ["b1"]]);
   // The limit of two active handshakes is reached, so the busiest address loses its oldest one.
-  assert.deepEqual(await harness.runIteration(), ["a2: too many handshakes", "a1"]);
+  assert.deepEqual(await harness.runIteration(), ["a1: too many handshakes", "a2"]);
   assert.deepEqual(await harness.runIteration(), []);
   harness.queue.markReady(silent);
   harness.queue.done(silent);
   assert.deepEqual(await harness.runIteration(), []);
+});
+
+test("newer connections overtake a client only while the queue is long", async () => {
+  const harness = new QueueHarness({ waiting: 100, active: 100 });
+  for (let number = 1; number <= 34; number++) harness.queue.markReady(harness.add(`${number}`));
+  for (const next of ["34", "33", "1", "2"]) assert.deepEqual(await harness.runIteration(), [next]);
+});
+
+test("a handshake during which the process was throttled does not cause a long pause", async () => {
+  const harness = new QueueHarness();
+  harness.costMs = 90;
+  harness.otherWorkMs = 5;
+  for (const name of ["a", "b"]) harness.queue.markReady(harness.add(name));
+  assert.deepEqual(await harness.runIteration(), ["a"]);
+  harness.clock.advance(20);
+  assert.deepEqual(await harness.runIteration(), ["b"]);
 });
 
 test("a full queue evicts the oldest handshake of the busiest address", () => {
@@ -88,15 +104,15 @@ test("while the thread has other work, handshakes get 25% of its time", async ()
   const first = [harness.add("a"), harness.add("b")];
   for (const handshake of first) harness.queue.markReady(handshake);
   harness.otherWorkMs = 5;
-  assert.deepEqual(await harness.runIteration(), ["b"]);
+  assert.deepEqual(await harness.runIteration(), ["a"]);
   assert.deepEqual(await harness.runIteration(), []);
   harness.clock.advance(5);
   assert.deepEqual(await harness.runIteration(), []);
   harness.clock.advance(1);
-  assert.deepEqual(await harness.runIteration(), ["a"]);
+  assert.deepEqual(await harness.runIteration(), ["b"]);
   // The thread has done no other work since the last handshake, so the queue does not pause.
   for (const handshake of first) harness.queue.done(handshake);
   harness.clock.advance(100);
   for (const name of ["c", "d"]) harness.queue.markReady(harness.add(name));
-  assert.deepEqual([await harness.runIteration(), await harness.runIteration()], [["d"], ["c"]]);
+  assert.deepEqual([await harness.runIteration(), await harness.runIteration()], [["c"], ["d"]]);
 });

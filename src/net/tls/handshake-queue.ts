@@ -7,10 +7,12 @@
 //
 // While the thread has other work, handshakes get 25% of its time: after each handshake, the queue
 // pauses for three times as long as the handshake took. Addresses are served round-robin, and each
-// address's connections in LIFO order. With FIFO, an overloaded member would only serve clients
-// that have already timed out, and its peers could not connect for minutes. When the queue is full,
-// it evicts the oldest handshake of the address with the most handshakes, so a flood from one host
-// does not lock out the others.
+// address's connections in adaptive LIFO order ("Fail at Scale", ACM Queue 2015). A short queue is
+// FIFO, because on a slow member, newer connections would keep overtaking a client until its leases
+// had expired. A long queue is LIFO, because an overloaded member would otherwise only serve
+// clients that have already timed out, and its peers could not connect for minutes. When the queue
+// is full, it evicts the oldest handshake of the address with the most handshakes, so a flood from
+// one host does not lock out the others.
 
 import type { Socket } from "node:net";
 import { FairQueue } from "../../base/fair-queue.ts";
@@ -30,6 +32,13 @@ import { clientNetworkOf } from "../remote-address.ts";
  * below it, while a single active client exceeds it.
  */
 const BUSY_UTILIZATION = 0.01;
+/** Even a member with a small CPU limit serves this many handshakes in about 2 s. */
+const MAX_FIFO_HANDSHAKES = 32;
+/**
+ * Enough for a 4096-bit RSA key. If a handshake seems to take longer, the process was throttled or
+ * preempted in the middle of it.
+ */
+const MAX_PAUSE_MS = 20;
 /** Interval between timeout checks. */
 const SWEEP_MS = 1000;
 
@@ -122,7 +131,8 @@ export class HandshakeQueue {
   }
 
   #beginNext(): void {
-    const handshake = this.#ready.popNewest();
+    const isOverloaded = this.#ready.size > MAX_FIFO_HANDSHAKES;
+    const handshake = isOverloaded ? this.#ready.popNewest() : this.#ready.popOldest();
     if (handshake === undefined) {
       this.#isScheduled = false;
       return;
@@ -143,7 +153,7 @@ export class HandshakeQueue {
         this.#isScheduled = false;
         this.#schedule();
       };
-      const pauseMs = (nowMs - beganMs) * pauseFactor;
+      const pauseMs = Math.min(MAX_PAUSE_MS, (nowMs - beganMs) * pauseFactor);
       if (pauseMs > 0) this.#clock.after(pauseMs, next);
       else next();
     });
