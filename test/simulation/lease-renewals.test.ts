@@ -115,6 +115,26 @@ test("a renewal at the leader does not wait for the followers' disks", () => {
   assert.deepEqual(renew(cluster, leader, 1n), [TTL_SECONDS]);
 });
 
+test("a renewal that waits for a quorum does not also wait for apply", (t) => {
+  const cluster = clusterWithLeases(3);
+  const leader = cluster.leader!;
+  const { disk } = cluster.world.machine(BigInt(cluster.numberOf(leader)));
+  // This is what a leader sees after its process has been throttled for an election timeout.
+  const noQuorum = t.mock.method(leader.leaseClock, "hasRecentQuorum", () => false);
+  disk.hang();
+  revoke(leader, 2n);
+  assert.ok(cluster.until(() => leader.status.commitIndex > leader.status.appliedIndex));
+  const [kept, revoked] = [renew(cluster, leader, 1n), renew(cluster, leader, 2n)];
+  cluster.world.runFor(150);
+  assert.deepEqual([kept, revoked], [[], []]);
+  noQuorum.mock.restore();
+  cluster.world.runFor(150);
+  assert.deepEqual([kept, revoked], [[TTL_SECONDS], []]);
+  disk.resume();
+  cluster.world.runFor(500);
+  assert.deepEqual([kept, revoked], [[TTL_SECONDS], [0]]);
+});
+
 test("a leader renews nothing once it has not heard from a quorum for an election timeout", () => {
   const cluster = clusterWithLeases(3);
   const leader = cluster.leader!;

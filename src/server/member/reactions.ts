@@ -82,6 +82,7 @@ export class Reactions implements ApplyListener {
     health.outages.tick();
     if (this.#isQuarantined) return;
     if (diskHealth.hang.isHung) replication.reads.expireDuringHang();
+    this.#deps.leases.clock.tick();
     diskHealth.respond();
     this.#deps.placement.tick();
     admission.flowControl.tick();
