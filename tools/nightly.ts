@@ -38,6 +38,12 @@ const JOBS: readonly Job[] = [
     needs: FAULT_TOOLS,
   },
   {
+    name: "parity-small",
+    // This seed kills the leader of a TLS cluster whose clients hold leases of 4 s.
+    command: `${E2E} parity --millicores 150 57349164`,
+    needs: FAULT_TOOLS,
+  },
+  {
     name: "parity-large",
     command: `${E2E} parity --large 1 --seeds 3`,
     needs: FAULT_TOOLS,
@@ -141,7 +147,7 @@ const JOBS: readonly Job[] = [
   { name: "console-million", command: `${E2E} console --million`, needs: CHROMIUM },
   {
     name: "patroni",
-    command: `${E2E} patroni && ${E2E} patroni migration`,
+    command: `${E2E} patroni && ${E2E} patroni migration && ${E2E} patroni small`,
     needs: { pg_ctlcluster: "postgresql" },
   },
   {
