@@ -182,7 +182,7 @@ test("a peer that has exited is not dialed for each message, and its own dial en
   const b = await startNode(B, {}, port);
   b.transport.addPeer(A, [a.url]);
   const streams = () => log.lines.filter((line) => line.message.startsWith("established"));
-  await until(() => streams().length === 4, "both streams in both directions");
+  await until(() => streams().length === 4);
   a.transport.send([message(a, B)]);
   await b.handlers.until(() => b.handlers.messages.length === 1);
 });
