@@ -46,7 +46,7 @@ export class FairQueue<Item> {
     });
   }
 
-  /** Like `popNewest`, but FIFO within an owner. Use it for work that does not time out. */
+  /** Like `popNewest`, but FIFO within an owner. */
   popOldest(): Item | undefined {
     return this.#pop((queue) => queue.values().next().value!);
   }
