@@ -28,6 +28,9 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
+// pageSize is the default limit of a Kubernetes list.
+const pageSize = 500
+
 const (
 	// The ramp-up grows the flow-control windows. It also leaves as much deferred work (such as a
 	// backend commit) to the measurement as the measurement leaves undone.
