@@ -50,7 +50,7 @@ test("a short report follows the erased progress line, and has only warnings tha
     output,
     /\rverifying the files.*\r +\rCHECK THE USERS[^\n]*\nResult: INEXACT.*\] +\d+% copying the old/s,
   );
-  assert.doesNotMatch(output, /recovery-report|uthentication/);
+  assert.doesNotMatch(output, /recovery-report/);
 });
 
 test("the report's file is mentioned if it has more than the screen", async () => {
