@@ -5,8 +5,8 @@
 //     ▲                                          └ error or EOF: log, try the next URL
 //     └──────────── at most 10 times a second ◄──┘
 //
-// While the peer refuses connections, the reader backs off, because failed dials would take a fifth
-// of a small member's CPU quota. The peer ends the backoff by dialing this member when it starts.
+// While the peer refuses connections, the reader backs off, because failed dials are costly for a
+// member with a small CPU limit. The peer ends the backoff by dialing this member when it starts.
 //
 // An idle sender sends periodic keepalive messages ("link heartbeats"), so a read timeout means
 // that the connection is dead.

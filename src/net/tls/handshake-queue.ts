@@ -32,7 +32,7 @@ import { clientNetworkOf } from "../remote-address.ts";
  * below it, while a single active client exceeds it.
  */
 const BUSY_UTILIZATION = 0.01;
-/** Even a member with a small CPU limit serves this many handshakes in about 2 s. */
+/** Small, so that a slow member works through a FIFO queue before its clients time out. */
 const MAX_FIFO_HANDSHAKES = 32;
 /**
  * Enough for a 4096-bit RSA key. If a handshake seems to take longer, the process was throttled or
