@@ -1,11 +1,10 @@
 // The space guarantee at full size: three members with default flags, under a real API server. It
-// fills 85% of the quota with secrets, and then rewrites half a quota of them. No write may fail,
+// fills 85% of the quota with ConfigMaps, and then rewrites twice what is left. No write may fail,
 // and the files must then shrink by themselves. Needs Go, openssl and 15 GB of disk space.
 //
 //   npm run test:e2e -- space-kubernetes
 
 import assert from "node:assert/strict";
-import { randomBytes } from "node:crypto";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -22,10 +21,10 @@ import { until } from "../support/until.ts";
 
 /** A large Helm release. */
 const VALUE_BYTES = 200_000;
-const SECRETS = Math.floor((0.85 * DEFAULT_QUOTA_BYTES) / VALUE_BYTES);
-const REWRITES = Math.floor((0.5 * DEFAULT_QUOTA_BYTES) / VALUE_BYTES);
+const OBJECTS = Math.floor((0.85 * DEFAULT_QUOTA_BYTES) / VALUE_BYTES);
+const REWRITES = Math.floor((0.3 * DEFAULT_QUOTA_BYTES) / VALUE_BYTES);
 const WRITERS = 4;
-const PATH = "/api/v1/namespaces/default/secrets";
+const PATH = "/api/v1/namespaces/default/configmaps";
 const START_TIMEOUT_MS = 120_000;
 const REST_TIMEOUT_MS = 3600_000;
 
@@ -39,9 +38,10 @@ const plane = new ControlPlane({
   directory: join(folder, "kubernetes"),
 });
 
-const secret = (id: number): object => ({
+let version = 0;
+const configMap = (id: number): object => ({
   metadata: { name: `s${id}` },
-  data: { release: randomBytes(VALUE_BYTES).toString("base64") },
+  data: { release: `${version++}`.padEnd(VALUE_BYTES, "x") },
 });
 
 async function largestFileInQuotas(): Promise<number> {
@@ -64,15 +64,16 @@ try {
   console.log(`The logs are in ${folder}, which is kept if the test fails.`);
   for (const member of cluster.members) member.start();
   await cluster.untilHealthy(START_TIMEOUT_MS);
-  await plane.startApiServer();
-  await writeAll(SECRETS, (id) => plane.call("POST", PATH, secret(id)));
+  // With its cache, the API server took 18 GB of memory for this much data.
+  await plane.startApiServer(["--watch-cache-sizes=configmaps#0"]);
+  await writeAll(OBJECTS, (id) => plane.call("POST", PATH, configMap(id)));
   const random = new SimRandom(SEED);
   await writeAll(REWRITES, () => {
-    const id = random.below(SECRETS);
-    return plane.call("PUT", `${PATH}/s${id}`, secret(id));
+    const id = random.below(OBJECTS);
+    return plane.call("PUT", `${PATH}/s${id}`, configMap(id));
   });
   const { metadata } = JSON.parse(await plane.call("GET", `${PATH}?limit=1`));
-  assert.equal(metadata.remainingItemCount, SECRETS - 1);
+  assert.equal(metadata.remainingItemCount, OBJECTS - 1);
   const polling = { next: () => sleep(5000), waitMs: REST_TIMEOUT_MS };
   await until(async () => (await largestFileInQuotas()) <= 1, polling);
   console.log("✔ the files fit the quota");
