@@ -46,7 +46,7 @@ async function runProcessTests(): Promise<void> {
   if (isSelected("integration")) {
     await Promise.all([
       foreground("integration", `${WITH_EMBEDDED_NODE} npm test -- --tier integration`),
-      testConsoleAndSourceBuild(),
+      runSmallerJobs(),
     ]);
   }
   await stockBuilt;
@@ -55,10 +55,11 @@ async function runProcessTests(): Promise<void> {
     await foreground("compat", `${WITH_EMBEDDED_NODE} npm test -- --tier compat`);
 }
 
-async function testConsoleAndSourceBuild(): Promise<void> {
+async function runSmallerJobs(): Promise<void> {
   const missing = missingPackages([CONSOLE]);
   if (missing.length === 0) await runner.run(CONSOLE);
   else runner.skip(CONSOLE, `install ${missing.join(" ")}, or set CI=1 to have that done`);
+  await foreground("backup-guide", "npm test -- test/integration/operate/pages -t 'backup guide'");
   // `npm start` must work on the Node.js that is installed.
   await foreground("source-build", "env -u QUORATE_PROGRAMS npm test -- test/integration/launcher");
 }

@@ -1,7 +1,5 @@
 // Checks that etcd and Quorate can read and append to each other's WALs.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { existsSync } from "node:fs";

@@ -1,6 +1,6 @@
 // Merging of segments, and what an archive costs to read and to maintain as it grows.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
+// @slow
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

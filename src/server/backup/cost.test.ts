@@ -1,6 +1,6 @@
 // What backups cost in requests and stored files. docs/guides/backup.md quotes these numbers.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
+// @slow
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

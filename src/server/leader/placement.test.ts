@@ -1,6 +1,6 @@
 // Where leadership goes. test/simulation/status/slow-disk.test.ts covers the rules for disks.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
+// @slow
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -1,8 +1,6 @@
 // One member is down while the others exhaust the quota and recover. It then replays the alarm and
 // its deactivation from the log, and must accept writes like the others.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { mkdtempSync } from "node:fs";

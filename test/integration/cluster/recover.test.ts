@@ -1,7 +1,5 @@
 // `etcdutl recover` on a standby with peer TLS. simulation/recover.test.ts covers the algorithm.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { readdirSync, rmSync, symlinkSync, writeFileSync } from "node:fs";

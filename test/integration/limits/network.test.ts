@@ -3,8 +3,6 @@
 // their clients run in this process and use real sockets, and every way of reading the data must
 // return what was written.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { request } from "node:https";

@@ -1,7 +1,5 @@
 // Runs the walkthrough in docs/guides/database-space.md, with and without auto-maintenance.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { mkdtempSync, rmSync } from "node:fs";

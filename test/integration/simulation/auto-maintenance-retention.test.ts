@@ -2,8 +2,6 @@
 // from the revision in any response header for five minutes, even above 75% of the quota.
 // Compaction comes earlier only if history is about to fill the quota.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Member } from "../../../src/server/member/member.ts";

@@ -1,8 +1,6 @@
 // After a page cache miss, a member fetches the page and retries the step (storage/prefetcher.ts).
 // The retries must be invisible to clients.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { mock, test } from "node:test";
 import { crc32 } from "node:zlib";

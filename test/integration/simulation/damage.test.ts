@@ -1,8 +1,6 @@
 // Damages the files of stopped members in the ways that users report after power cuts, and checks
 // which of them need an operator. test/simulation/damage/ combines the same faults at random.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";

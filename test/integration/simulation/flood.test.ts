@@ -1,8 +1,6 @@
 // Clients write as fast as they can and produce many times the quota in history. A write whose live
 // data fits must never be rejected. Either compaction keeps up, or the write waits for it.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Member } from "../../../src/server/member/member.ts";

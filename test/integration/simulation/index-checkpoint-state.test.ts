@@ -1,7 +1,5 @@
 // Loading an index checkpoint must yield the same in-memory state as scanning all records.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { GeneratorJob, Job } from "../../../src/base/job.ts";

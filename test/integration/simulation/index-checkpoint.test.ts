@@ -1,8 +1,6 @@
 // The index checkpoint is only a cache. Whatever happens to it, startup must produce the same store
 // as it does without one.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Job } from "../../../src/base/job.ts";

@@ -1,8 +1,6 @@
 // Tests large range responses. The member reads them in slices, one per event-loop iteration, and
 // sends them in chunks.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Mvcc } from "../../../src/state/mvcc/mvcc.ts";

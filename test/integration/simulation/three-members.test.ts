@@ -3,8 +3,6 @@
 //
 // @isolate because it needs less CPU time in a process of its own.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Done, SnapshotSink } from "../../../src/io/io.ts";

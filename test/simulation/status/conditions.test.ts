@@ -2,7 +2,7 @@
 // `etcdctl status` for each. Conditions that need real TLS connections are in
 // test/integration/security/status-tls.test.ts.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
+// @slow
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
