@@ -104,14 +104,13 @@ test("a flipped bit in a .snap file is tolerated", async () => {
   await assertRepaired(dataDir);
 });
 
-test("a database with two corrupted meta pages is rejected or rebuilt", async () => {
+test("a database with two corrupted meta pages is rejected", async () => {
   const dataDir = modifiedCopy((copy) => {
     flipBit(join(copy, "member/snap/db"), 40);
     flipBit(join(copy, "member/snap/db"), PAGE_BYTES + 40);
   });
-  const message = await assertStartupFails(dataDir, ports, NO_REPAIR);
-  assert.match(message, /member\/snap\/db .*both meta pages.*rebuilds the database/);
-  await assertRepaired(dataDir);
+  const message = await assertStartupFails(dataDir, ports);
+  assert.match(message, /member\/snap\/db .*both meta pages.*etcdutl recover/);
 });
 
 test("if one meta page is corrupted, the other is used", async () => {

@@ -124,7 +124,7 @@ test("a WAL that was left behind by a move to --wal-dir does not prevent a verif
   disk.makeDirectory("/data/member/wal");
   for (const name of disk.list("/wal"))
     replaceFile(cluster.diskOf(1), `/data/member/wal/${name}`, readFile(disk, `/wal/${name}`));
-  replaceFile(cluster.diskOf(1), DATABASE, readFile(disk, DATABASE).fill(0, 0, 8192));
+  replaceInDatabase(cluster, "<k/0>", "<k/1>");
   assert.equal(await startupError(cluster), "");
   assert.equal(cluster.read(cluster.member(1), "k/14"), valueFor("k/14"));
 });
@@ -201,6 +201,13 @@ test("a damaged WAL is not trimmed to fit another cluster's database", async () 
   assert.match(await startupError(cluster), /not from the same history/);
 });
 
+test("a lost meta page may have described a later commit", async () => {
+  const cluster = TestCluster.started({ size: 1, options: SMALL });
+  writeTwice(cluster, "k", 2);
+  replaceFile(cluster.diskOf(1), DATABASE, readFile(cluster.diskOf(1), DATABASE).fill(0, 0, 4096));
+  assert.equal((await runRecover(cluster, 1)).report.verdict, "unverified");
+});
+
 for (const fate of ["zeroed", "outdated"]) {
   test(`a last commit whose root page is ${fate} may be ahead of the WAL`, async () => {
     const cluster = TestCluster.started({ size: 1, options: SMALL });
@@ -249,7 +256,7 @@ for (const hasDatabase of [true, false]) {
     if (!hasDatabase) cluster.diskOf(1).remove(DATABASE);
     const { reasons, access } = (await runRecover(cluster, 1)).report;
     assert.match(reasons.join(), /there is a .snap file/);
-    if (!hasDatabase) assert.equal(access.status, "unknown");
+    assert.equal(access.status, "unknown");
   });
 }
 

@@ -97,7 +97,7 @@ function describe(rebuilt: Rebuilt, state: State): RecoveryReport {
     keyCounts.set(prefix, (keyCounts.get(prefix) ?? 0) + 1);
   }
   // Authentication may also have been set up in the part that is lost.
-  const mayHaveUsers = authStore.revision > 1 || facts.history !== CONFIRMED || !hasCurrentPages;
+  const mayHaveUsers = authStore.revision > 1 || facts.history !== CONFIRMED || isEndOpen;
   const isUnsure = mayHaveUsers && judgment.verdict !== "exact";
   return {
     ...rebuilt,

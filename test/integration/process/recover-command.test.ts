@@ -67,5 +67,5 @@ test("the backups in a directory are used without a flag", async () => {
   await until(() => existsSync(`${dataDir}/member/${Records.lastBackup.fileName}`));
   await member.stop();
   const output = await recoverWithout(2, readImage(disk, dataDir));
-  assert.match(output, /Result: EXACT.*every write up to revision 31,.*a backup, as of/s);
+  assert.match(output, /Result: UNVERIFIED\. 30 keys.*a backup, as of/s);
 });

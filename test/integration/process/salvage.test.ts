@@ -77,9 +77,12 @@ function fileOf(bytes: Buffer) {
   return file;
 }
 
-test("without meta pages, the stored checksum proves that the scan is exact", async () => {
+test("without meta pages, the stored checksum proves that the scan is complete", async () => {
   const { report, found } = await recoverImage(withDatabase((bytes) => bytes.fill(0, 0, 8192)));
-  assert.deepEqual([report.verdict, writer.wrongKeys(found, writer.revision)], ["exact", []]);
+  assert.deepEqual(
+    [report.verdict, report.facts.integrity.status, writer.wrongKeys(found, writer.revision)],
+    ["unverified", "confirmed", []],
+  );
 });
 
 for (const how of ["bit", "page"] as const) {

@@ -187,7 +187,10 @@ for (const [variant, config] of Object.entries(VARIANTS)) {
       const result = await outage.start();
       const hasLostEnd = name === "wal-tail-lost" || name === "wal-empty";
       const hasNoBase = variant === "purged WAL" && name.startsWith("db-");
-      const needsOperator = hasLostEnd || name === "db-old" || name === "db-truncated";
+      // Only the old file's checksum can prove that a backup is from this history.
+      const isUnproven = "archive" in config && (name === "db-missing" || name === "db-empty");
+      const needsOperator =
+        hasLostEnd || isUnproven || name === "db-old" || name === "db-truncated";
       if (hasNoBase || (needsOperator && config.size === 1)) {
         assert.match(result, /; run "etcdutl recover --data-dir \/data"/);
         assert.deepEqual(imageOf(disk), damaged);

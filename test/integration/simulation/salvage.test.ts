@@ -77,7 +77,7 @@ for (const isContinuous of [true, false]) {
   test(`a ${kind} backup replaces a lost database`, async () => {
     const { cluster } = written({ archive: true, options: { ...PURGED, backup } });
     damage(cluster, loseDatabase);
-    assert.deepEqual(outcome(cluster, await runRecover(cluster, 1)), ["exact", []]);
+    assert.deepEqual(outcome(cluster, await runRecover(cluster, 1)), ["unverified", []]);
   });
 
   test(`an unreachable ${kind} backup does not hide that the WAL has lost its end`, async () => {
@@ -95,7 +95,10 @@ for (const isContinuous of [true, false]) {
   test(`a corrupted ${kind} backup is reported, and does not prevent the recovery`, async () => {
     const { cluster } = written({ archive: true, options: { backup } });
     for (const bytes of cluster.archive.bucket.files.values()) bytes.fill(0);
-    damage(cluster, loseDatabase);
+    damage(cluster, (image) => {
+      const bytes = image.get(DATABASE)!;
+      while (bytes.includes("<k5>")) bytes[bytes.indexOf("<k5>")]! ^= 1;
+    });
     const { report } = await runRecover(cluster, 1);
     assert.match(report.failures.join(), /^the backups: /);
     assert.equal(report.verdict, "exact");
@@ -136,14 +139,14 @@ test("archived entries after a missing segment show that the WAL has lost its en
   assert.deepEqual(outcome(cluster, await runRecover(cluster, 1)), ["inexact", []]);
 });
 
-test("a base that a hole cuts short does not spoil a page scan that is exact", async () => {
+test("a base that a hole cuts short does not spoil a page scan that is complete", async () => {
   const { cluster } = written();
   damage(cluster, (image) => {
     const segment = image.get(segmentsOf(image).at(-1)!)!;
     segment[segment.indexOf("<k10>")]! ^= 1;
     image.get(DATABASE)!.fill(0, 0, 8192);
   });
-  assert.deepEqual(outcome(cluster, await runRecover(cluster, 1)), ["exact", []]);
+  assert.deepEqual(outcome(cluster, await runRecover(cluster, 1)), ["unverified", []]);
 });
 
 test("pages that match their checksum do not vouch for a WAL of another history", async () => {
@@ -199,7 +202,7 @@ test("an interrupted recovery finds the backups again", async () => {
     });
     isDone = !disk.hasLostPower;
     cluster.world.machine(1n).crash();
-    assert.equal((await runRecover(cluster, 1)).report.verdict, "exact", `call ${call}`);
+    assert.notEqual((await runRecover(cluster, 1)).report.verdict, "inexact", `call ${call}`);
   }
 });
 

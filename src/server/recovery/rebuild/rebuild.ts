@@ -152,15 +152,16 @@ class Rebuild {
     // The segment that a recovery has just written has no predecessor and no spare room.
     const isNew = mode === "intact" && wal.snapshots.at(-1)?.index === wal.lastIndex;
     const ahead = [...this.#donors.values()].find(({ index }) => index > draft.index);
+    const { commits, corruption } = database;
+    const hasLastCommit =
+      (corruption ? commits.length === 2 && commits[0]!.hasRoot : commits.length !== 1) &&
+      scan.roots.every(({ index }) => index <= wal.lastIndex);
     const end = weakest(
       contradictedIf(loss, loss?.problem ?? ""),
       draft.facts.end,
       contradictedIf(draft.index > wal.lastIndex, `the WAL lacks entry ${draft.index}`),
       unknownIf(ahead, `${ahead?.name} is ahead of the WAL, so consider restoring it instead`),
-      unknownIf(
-        database.corruption && database.commits[0]?.hasRoot === false,
-        "the database's last commit is unreadable, and may be ahead of the WAL",
-      ),
+      unknownIf(!hasLastCommit, "the database's last commit is unreadable, so it may be ahead"),
       contradictedIf(
         isBehindPages(draft),
         `the database's pages have revision ${pages.revision}, which the WAL does not reach`,
@@ -201,9 +202,9 @@ class Rebuild {
     const bases = found.filter(({ commit }) => commit?.hasChecksums !== false || mode === "intact");
     if (snapshotPath !== undefined)
       bases.push(yield* this.#addCopy(snapshotPath, "the snapshot", false));
-    // The more entries a replay has, the more likely it is that an older etcd has applied some.
+    // A backup spares the entries of an older etcd, but only the old file can confirm it.
     const isEnough = ({ isOwn, commit, index }: Base): boolean =>
-      isOwn && commit !== undefined && reachFrom(wal, index) >= lastIndex;
+      isOwn && (commit !== undefined || !scan.roots[0]) && reachFrom(wal, index) >= lastIndex;
     if (
       (records.lastBackup ?? records.timeline) !== undefined &&
       (isEndLost || !bases.some(isEnough))
@@ -322,11 +323,8 @@ class Rebuild {
     for (const key of overlap?.keys ?? []) this.#correctedKeys.add(key);
     const proof = isMatch ? ", which reproduce the database's checksum" : "";
     // Without a matching checksum, the base must be the only state that there is.
-    const hasPages = root?.index || scan.leaves.some(({ page }) => page !== undefined);
-    const isOnlyState =
-      isOwn &&
-      [...this.#donors.values()].every((donor) => donor.isOwn) &&
-      (!usesPages || (commit && commit === database.commits[0]) || !(hasPages || otherWal));
+    const isAlone = commit ? commit === database.commits[0] : !(root?.index || otherWal);
+    const isOnlyState = isOwn && this.#donors.size === 0 && (isAlone || !usesPages);
     const isTied = isMatch || (isOnlyState && (tie === "agrees" || tie === "unknown"));
     return {
       ...replayed,

@@ -161,7 +161,7 @@ function* compare(
  * Compares a state with the entries that should have led to it.
  *
  *   agrees     most keys that they put have such a value, which says nothing about older keys
- *   doubtful   most do not
+ *   doubtful   most do not, or only a hole in the WAL could explain a missing put
  *   differs    it lacks a put that cannot have failed, or the authentication that they used
  *   unknown    they put nothing
  */
@@ -171,14 +171,12 @@ export function* compareWithLog(
   backend: Backend,
   index: number,
 ): Steps<"agrees" | "doubtful" | "differs" | "unknown"> {
-  const missing = new Set<string>();
+  /** By key, the put that the state lacks. */
+  const missing = new Map<string, number>();
   const [shared, unshared] = [new Set<string>(), new Set<string>()];
   const { isEnabled, revision } = state.authStore;
-  let previous = 0;
   for (const entry of readEntries(disk, wal, { after: index - COMPARED_ENTRIES, last: index })) {
     yield 5 + (entry.data.length >> 10);
-    if (entry.index !== previous + 1) missing.clear();
-    previous = entry.index;
     const request = requestOf(entry);
     if (request === undefined) continue;
     if (!isEnabled && (request.header?.authRevision ?? 0) > revision) return "differs";
@@ -199,15 +197,15 @@ export function* compareWithLog(
         unshared.delete(name);
       } else if (state.alarms.list(AlarmType.NONE).length === 0) {
         if (!shared.has(name)) unshared.add(name);
-        if (request.put && !put.lease && isAuthorized(state, entry)) missing.add(name);
+        if (request.put && !put.lease && isAuthorized(state, entry)) missing.set(name, entry.index);
       }
     }
   }
-  // The WAL may have lost the entries that a later leader wrote over its last ones.
-  if (previous === index && backend.term <= (termAt(wal, index) ?? 0) && missing.size > 0)
-    return "differs";
+  // A hole may hide a later write, and a later leader may have written over the last entries.
+  const isCertain = [...missing.values()].some((at) => reachFrom(wal, at) >= index);
+  if (isCertain && backend.term <= (termAt(wal, index) ?? 0)) return "differs";
   if (shared.size + unshared.size === 0) return "unknown";
-  return shared.size > unshared.size ? "agrees" : "doubtful";
+  return shared.size > unshared.size && missing.size === 0 ? "agrees" : "doubtful";
 }
 
 export interface Overlap {
