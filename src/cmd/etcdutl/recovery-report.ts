@@ -51,7 +51,7 @@ export function reportText(report: RecoveryReport, next: string, maxLines: numbe
           `${numberText(count).padStart(9)}  ${prefix ? quote(latin1Bytes(prefix)) : "(other)"}`,
       ),
     ),
-    ...(report.isAuthEnabled || accessReason ? [`Authentication ${auth}.`] : []),
+    ...(report.isAuthEnabled || verdict !== "exact" ? [`Authentication ${auth}.`] : []),
     ...list(
       "Why the result is not exact:",
       report.reasons.filter((reason) => reason !== accessReason),

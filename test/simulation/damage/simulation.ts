@@ -268,11 +268,11 @@ export class DamageSimulation {
       root!.id,
       ...[...root!.buckets].flatMap(([name, bucket]) => (name === "key" ? [] : bucket.root)),
     ];
-    const isProvable =
-      !now?.length ||
-      (root!.index > 0 &&
+    const isProvable = now?.length
+      ? root!.index > 0 &&
         !root!.isCompacting &&
-        rootIds.every((id) => pageOf(now, id).equals(pageOf(old, id))));
+        rootIds.every((id) => pageOf(now, id).equals(pageOf(old, id)))
+      : !wal.snapshots.at(-1)?.index;
     return isWalIntact && isProvable && !mayLookPlaced && !before.isTorn && isComplete(disk);
   }
 

@@ -323,7 +323,9 @@ class Rebuild {
     for (const key of overlap?.keys ?? []) this.#correctedKeys.add(key);
     const proof = isMatch ? ", which reproduce the database's checksum" : "";
     // Without a matching checksum, the base must be the only state that there is.
-    const isAlone = commit ? commit === database.commits[0] : !(root?.index || otherWal);
+    // Like etcd, trust a WAL without a database only until its first snapshot.
+    const hasPast = root?.index || otherWal || wal.snapshots.at(-1)?.index;
+    const isAlone = commit ? commit === database.commits[0] : !hasPast;
     const isOnlyState = isOwn && this.#donors.size === 0 && (isAlone || !usesPages);
     const isTied = isMatch || (isOnlyState && (tie === "agrees" || tie === "unknown"));
     return {
