@@ -12,7 +12,6 @@ import { randomBytes } from "node:crypto";
 import { once } from "node:events";
 import { cpSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http2";
-import { connect } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -35,8 +34,6 @@ interface Restriction {
   readonly hasAddon?: boolean;
   /** Backups need more memory. By default, they are enabled. */
   readonly hasBackups?: boolean;
-  /** The number of idle connections to hold on each of two ports, after the scenario. */
-  readonly connectionCount?: number;
   /** What the member must print when it exits at startup. By default, it must work. */
   readonly refusal?: RegExp;
 }
@@ -76,7 +73,7 @@ const RESTRICTIONS: Readonly<Record<string, Restriction>> = {
   "too-little-memory": { settings: ["LimitDATA=700M"], refusal: /LimitDATA/ },
   // etcd maps 10 GiB for its database.
   "address-space": { settings: ["LimitAS=13G"] },
-  files: { settings: ["LimitNOFILE=400"], connectionCount: 250 },
+  files: { settings: ["LimitNOFILE=160"] },
   tasks: { settings: ["TasksMax=24", "LimitNPROC=24"] },
   "too-few-tasks": { settings: ["TasksMax=15"], refusal: /TasksMax/ },
   "too-few-processes": { settings: ["LimitNPROC=14"], refusal: /LimitNPROC/ },
@@ -95,7 +92,7 @@ assert.equal(
 const root = mkdtempSync(join(tmpdir(), "quorate-restrictions-"));
 const s3 = await startS3Server(root, { product: "MinIO" });
 const recipient = await identityToRecipient(await generateIdentity());
-const port = await consecutivePorts(5);
+const port = await consecutivePorts(4);
 const [url, tlsUrl] = [`http://127.0.0.1:${port}`, `https://127.0.0.1:${port + 1}`];
 let traceCount = 0;
 const collector = createServer().listen(port + 3, "127.0.0.1");
@@ -134,7 +131,6 @@ class Service {
       "listen-client-urls": `${url},${tlsUrl}`,
       "advertise-client-urls": url,
       "listen-peer-urls": `http://127.0.0.1:${port + 2}`,
-      "listen-metrics-urls": `http://127.0.0.1:${port + 4}`,
       "client-transport-security": { "auto-tls": true },
       "log-outputs": ["systemd/journal"],
       "enable-grpc-gateway": true,
@@ -229,17 +225,13 @@ class Service {
       assert.doesNotMatch(await this.log(), /"level":"error"|worker thread failed/);
   }
 
-  /** Each port has its own limit on connections, so two ports can use up all descriptors. */
-  async exhaustDescriptors(connectionCount: number): Promise<void> {
+  /** Leaves no descriptor free for a while, as when the host reaches fs.file-max. */
+  async exhaustDescriptors(): Promise<void> {
     await this.systemctl("start");
-    const sockets = Array.from({ length: 2 * connectionCount }, (_, at) =>
-      connect(at % 2 === 0 ? port : port + 4, "127.0.0.1").on("error", () => {}),
-    );
-    for (const socket of sockets) socket.write("GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n");
-    // The member's periodic measurements run at least every 10 s.
-    await sleep(12_000);
-    for (const socket of sockets) socket.destroy();
-    await this.systemctl("is-active");
+    const pid = Number(await this.systemctl("show --value --property MainPID"));
+    const prlimit = `runuser --user etcd -- prlimit --pid ${pid}`;
+    // A member measures its memory at least every 10 s.
+    await shell(`${prlimit} --nofile=3:; sleep 12; ${prlimit} --nofile=160:`);
     await ctl("--user root:secret put key value");
     await this.#stop();
   }
@@ -279,8 +271,7 @@ for (const name of names) {
     const refusal = server === "quorate" ? restriction.refusal : undefined;
     try {
       await (refusal ? service.expectRefusal(refusal) : service.runScenario());
-      if (restriction.connectionCount)
-        await service.exhaustDescriptors(restriction.connectionCount);
+      if (name === "files") await service.exhaustDescriptors();
       console.log(`✔ ${name}: ${server} ${refusal ? "exits at startup" : "works"}`);
     } catch (error) {
       process.exitCode = 1;
