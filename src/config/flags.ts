@@ -999,8 +999,8 @@ class MaintenanceSection {
     "auto-repair",
     bool,
     true,
-    "Replace a corrupted or diverged database with a peer's or an exact rebuild, and repair the " +
-      "WAL or join again. If false, a corrupted member exits and a diverged member keeps serving.",
+    "Replace a corrupted or diverged database with a peer's or an exact rebuild, and " +
+      "join again. If false, a corrupted member exits and a diverged member keeps serving.",
   );
   readonly backup: BackupFlags = new BackupFlags();
 }

@@ -152,8 +152,7 @@ async function startUp(
   }
   assert.ok(booted instanceof UnusableDataError, booted);
   const result = await toPromise(attempt(repairAtStartup(deps, booted)));
-  // After dropping a part of the WAL, the member starts on its database as usual.
-  if (!(result instanceof Error)) return result?.includes("rebuilt") ? "repaired" : "started";
+  if (!(result instanceof Error)) return "repaired";
   assert.ok(result instanceof UnusableDataError, result);
   return result.remedy!;
 }

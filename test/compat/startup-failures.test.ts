@@ -23,6 +23,7 @@ import { parseSnapName } from "../../src/storage/snapshot/snapshots.ts";
 import { stockBinaries } from "../../tools/stock.ts";
 import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { freePorts, type Ports } from "../support/ports.ts";
+import { runRecoverCommand } from "../support/recover-command.ts";
 import {
   assertStartupFails,
   failedStart,
@@ -89,11 +90,12 @@ async function assertRepaired(dataDir: string): Promise<void> {
   }
 }
 
-test("a flipped bit in the WAL is reported or repaired", async () => {
+test("a flipped bit in the WAL is reported, and recover repairs it", async () => {
   const dataDir = modifiedCopy((copy) => flipBit(lastFile(join(copy, "member/wal"), ".wal"), 900));
   const message = await assertStartupFails(dataDir, ports, NO_REPAIR);
   assert.match(message, /member\/wal\/0000000000000000-0000000000000000\.wal at byte \d+/);
-  assert.match(message, /start the member with --auto-repair/);
+  assert.match(message, /etcdutl recover/);
+  assert.equal((await runRecoverCommand(dataDir, "--yes")).code, 0);
   await assertRepaired(dataDir);
 });
 

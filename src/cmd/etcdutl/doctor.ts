@@ -212,7 +212,7 @@ function dryRunStartup(
 async function predictRepair(
   { deps }: UtlSession,
   inspection: Inspection,
-  action: "rebuild" | "quarantine" | "trim-wal",
+  action: "rebuild" | "quarantine",
 ): Promise<string> {
   const { options, database, records } = inspection;
   const [start, giveUp] = [
@@ -233,7 +233,7 @@ async function predictRepair(
   if (!(result instanceof Error)) return start;
   if (isProgrammingError(result as unknown)) throw result;
   const reason = `it cannot be rebuilt automatically (${result.message})`;
-  if (action !== "quarantine") return `${reason}; ${giveUp}`;
+  if (action === "rebuild") return `${reason}; ${giveUp}`;
   return `${reason}, so starting the member helps only if a Quorate peer is healthy. If none is: ${giveUp}`;
 }
 
@@ -263,7 +263,7 @@ async function runChecks(
   const action =
     plan.action === "start" ? lastResort({ ...inspection, ids: undefined }) : plan.action;
   const report = new Report(
-    isReplaced || plan.action === "trim-wal"
+    isReplaced
       ? await predictRepair(session, inspection, plan.action)
       : nextStep(action, inspection),
   );

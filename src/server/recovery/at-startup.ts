@@ -10,13 +10,7 @@ import { lockWal } from "../../storage/wal/wal.ts";
 import { markOnceReplaceable } from "../auto-join/damaged-member.ts";
 import { IdentityFile } from "../auto-join/identity-file.ts";
 import { checkV2Keys } from "../snapshots/v2-data.ts";
-import {
-  type InPlaceDeps,
-  rebuildExactly,
-  rebuildInPlace,
-  scratchPath,
-  trimWal,
-} from "./in-place.ts";
+import { type InPlaceDeps, rebuildInPlace } from "./in-place.ts";
 import { type Inspection, inspect } from "./inspect/inspection.ts";
 import { lastResort, nextStep, planFor } from "./judge/plan.ts";
 
@@ -86,20 +80,6 @@ function* repair(deps: StartupRepairDeps, failure: Error): Task<string | undefin
   checkV2Keys(inspection.v2Keys, deps);
   const dataDir = DataDir.open(disk, log, options);
   const repairDeps = { ...deps, ...io, dataDir };
-  const giveUp = ({ message }: Error): Task<string> =>
-    rejoinOrGiveUp(deps, inspection, `${problem}; it cannot be rebuilt automatically (${message})`);
-  if (plan.action === "trim-wal") {
-    // The dropped entries may be the only evidence that the database is from another history.
-    const trial = yield* attempt(rebuildExactly(repairDeps, inspection));
-    disk.remove(scratchPath(inspection));
-    if (trial instanceof Error) return yield* giveUp(trial);
-    yield* trimWal(repairDeps, inspection);
-    log.warn("dropped a damaged part of the WAL, which the database had already applied", {
-      error: problem,
-      "moved-to": `${dataDir.walDirectory}/*.broken`,
-    });
-    return "a damaged part of the WAL was dropped, which the database had already applied";
-  }
   const setAside = (): void => {
     // In this case, `db` is missing or empty, and must not replace the file that has the data.
     if (inspection.database.isSetAside) disk.remove(dataDir.databasePath);
@@ -110,8 +90,10 @@ function* repair(deps: StartupRepairDeps, failure: Error): Task<string | undefin
   const rebuilt = yield* attempt(
     rebuildInPlace(repairDeps, inspection, { beforeInstall: setAside }),
   );
-  if (rebuilt instanceof Error) return yield* giveUp(rebuilt);
-  return `the database was rebuilt from ${listOf(rebuilt.sources)}`;
+  if (!(rebuilt instanceof Error))
+    return `the database was rebuilt from ${listOf(rebuilt.sources)}`;
+  const why = `${problem}; it cannot be rebuilt automatically (${rebuilt.message})`;
+  return yield* rejoinOrGiveUp(deps, inspection, why);
 }
 
 function* rejoinOrGiveUp(

@@ -1,15 +1,12 @@
-// The repairs that a member makes without its peers. Each one prepares a temporary file and takes
+// The rebuild that a member makes without its peers. It prepares a temporary file and takes
 // effect with a rename, so it can be interrupted at any point. The damaged files are kept.
 
 import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
 import { removeQuietly } from "../../io/io.ts";
-import { finish, runInSlices, type Task } from "../../io/task.ts";
+import type { Task } from "../../io/task.ts";
 import { type DataDir, localRecordsOf, memberPaths } from "../../storage/data-dir.ts";
 import { Records } from "../../storage/local-record-table.ts";
-import { replaceWal } from "../../storage/wal/replace.ts";
-import { readEntries } from "../../storage/wal/scan.ts";
-import { NO_CONF_STATE } from "../backup/replayer.ts";
 import { type MemberOptions, minLeaseTtlSeconds } from "../options.ts";
 import type { Inspection } from "./inspect/inspection.ts";
 import { mayBeOperatorsFile } from "./judge/plan.ts";
@@ -62,7 +59,7 @@ export function* rebuildExactly(
   return rebuilt;
 }
 
-export function scratchPath({ options }: Inspection): string {
+function scratchPath({ options }: Inspection): string {
   return `${memberPaths(options).snap}/tmp-rebuilt.db`;
 }
 
@@ -108,32 +105,4 @@ export function* rebuildInPlace(
   } finally {
     removeQuietly(disk, scratchPath(inspection));
   }
-}
-
-/** Carries out the plan "trim-wal", which is a log snapshot at the applied index. */
-export function* trimWal(
-  { clock, dataDir }: InPlaceDeps,
-  { disk, wal, database }: Inspection,
-): Task {
-  const { appliedIndex: index, term, membership } = database.commits[0]!;
-  const { metadata, hardState, lastIndex } = wal;
-  assert(index !== undefined && membership !== undefined, "a verified database is unreadable");
-  assert(metadata !== undefined && hardState !== undefined, "the WAL's end is not intact");
-  // A killed process may have left the commit only in the page cache.
-  const file = disk.open(database.path, { mode: "write" });
-  try {
-    file.syncBlocking();
-  } finally {
-    file.close();
-  }
-  const idsOf = (isLearner: boolean): bigint[] =>
-    membership.members.filter((member) => member.isLearner === isLearner).map(({ id }) => id);
-  const confState = { ...NO_CONF_STATE, voters: idsOf(false), learners: idsOf(true) };
-  const snapshot = { index, term, confState };
-  yield* finish((done) => dataDir.saveSnapshot(snapshot, membership, done));
-  // The WAL will no longer reach back to the last backup, so have the member take a new one.
-  dataDir.records.reset("database");
-  const entries = readEntries(disk, wal, { after: index, last: lastIndex });
-  const log = { metadata, hardState, snapshot, entries };
-  yield* runInSlices(clock, replaceWal(disk, dataDir.walDirectory, log));
 }

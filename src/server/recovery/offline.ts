@@ -56,7 +56,7 @@ import { V2DataError } from "../snapshots/v2-data.ts";
 import { unlessDamaged } from "./inspect/damaged-reads.ts";
 import { type Inspection, inspect } from "./inspect/inspection.ts";
 import { isForeign, type Plan, planFor } from "./judge/plan.ts";
-import { CONFIRMED, unknownIf } from "./judge/verdict.ts";
+import { CONFIRMED } from "./judge/verdict.ts";
 import { copyMemberData, oldDataPath, partialCopyPath } from "./old-data.ts";
 import { rebuild } from "./rebuild/rebuild.ts";
 import { otherHistoryError } from "./rebuild/salvage.ts";
@@ -371,7 +371,7 @@ export class Recovery {
 
   /** Carries out the plan. It may be interrupted at any point. @throws an I/O error */
   *run(): Task {
-    const { disk, clock, onProgress } = this.#deps;
+    const { disk, onProgress } = this.#deps;
     const { plan, inspection, clusterId, index, term, membership } = this.#outcome!;
     const { snap, wal, database } = this.#paths;
     const memberId = plan.self.id;
@@ -393,10 +393,7 @@ export class Recovery {
     new EvictedData(disk, this.#options).unmark();
     const metadata = encodeMetadata({ nodeID: memberId, clusterID: clusterId });
     const hardState = { term, vote: 0n, commit: index };
-    yield* runInSlices(
-      clock,
-      replaceWal(disk, wal, { metadata, hardState, snapshot, entries: [] }),
-    );
+    replaceWal(disk, wal, { metadata, hardState, snapshot });
 
     records.reset("history");
     records.attach(
@@ -462,10 +459,7 @@ export function* recoverFile(
       lastIndex: 0,
       mode: "salvage",
     });
-    const [newest, previous] = inspection.database.commits;
-    const isLast =
-      previous && newest?.appliedIndex === rest.index && facts.continuity === CONFIRMED;
-    const end = unknownIf(!isLast, "the file may have had later writes");
+    const end = { status: "unknown", reason: "the file may have had later writes" } as const;
     const report = yield* reportOn(
       deps,
       { ...rest, facts: { ...facts, end } },

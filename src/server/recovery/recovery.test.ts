@@ -198,7 +198,8 @@ test("a damaged WAL is not trimmed to fit another cluster's database", async () 
   const image = imageOf(cluster.diskOf(1)).set(DATABASE, other.get(DATABASE)!);
   image.get(segmentsOf(image)[1]!)!.fill(0, 1024, 1536);
   writeImage(cluster.diskOf(1), image);
-  assert.match(await startupError(cluster), /not from the same history/);
+  assert.match(await startupError(cluster), /etcdutl recover/);
+  assert.notEqual((await runRecover(cluster, 1).catch(() => undefined))?.report.verdict, "exact");
 });
 
 test("a lost meta page may have described a later commit", async () => {
@@ -217,8 +218,7 @@ for (const fate of ["zeroed", "outdated"]) {
     const bytes = readFile(disk, DATABASE).fill(0, last! + 8, last! + 4096);
     if (fate === "outdated") bytes.copyWithin(last! + 8, previous! + 8, previous! + 4096);
     replaceFile(disk, DATABASE, bytes);
-    replaceInDatabase(cluster, "<k/0>", "<k/1>");
-    assert.match(await startupError(cluster), /last commit is unreadable/);
+    assert.match((await runRecover(cluster, 1)).report.reasons.join(), /last commit is unreadable/);
   });
 }
 

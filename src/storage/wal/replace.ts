@@ -4,31 +4,26 @@
 // startup ignores everything before a gap. etcd reads all segments, so the old ones are renamed
 // to `.broken`. They replace any earlier such files, which limits the space that copies can take.
 
-import { STEP_US, type Steps } from "../../base/job.ts";
 import { type Disk, removeQuietly } from "../../io/io.ts";
 import type { HardState } from "../../wire/generated/messages/raft.ts";
 import type { WalSnapshot } from "./read-log.ts";
-import { RecordEncoder, type WalEntry } from "./record.ts";
+import { RecordEncoder } from "./record.ts";
 import { listSegments, segmentName } from "./segment.ts";
-
-const WRITE_BYTES = 1024 * 1024;
 
 interface NewLog {
   readonly metadata: Uint8Array;
   readonly hardState: HardState;
   readonly snapshot: WalSnapshot;
-  /** The consecutive entries after the snapshot. They may be read from the old segments. */
-  readonly entries: Iterable<WalEntry>;
 }
 
 /** The caller must hold the WAL's lock. @throws an I/O error */
-export function* replaceWal(disk: Disk, directory: string, log: NewLog): Steps {
+export function replaceWal(disk: Disk, directory: string, log: NewLog): void {
   const old = listSegments(disk, directory);
   const name = segmentName((old.at(-1)?.sequence ?? 0) + 2, log.snapshot.index);
   const temporary = `${directory}/replacement.tmp`;
   try {
     disk.remove(temporary);
-    yield* writeSegment(disk, temporary, log);
+    writeSegment(disk, temporary, log);
     disk.rename(temporary, `${directory}/${name}`);
   } finally {
     removeQuietly(disk, temporary);
@@ -43,29 +38,17 @@ export function* replaceWal(disk: Disk, directory: string, log: NewLog): Steps {
   disk.syncDirectory(directory);
 }
 
-function* writeSegment(disk: Disk, path: string, log: NewLog): Steps {
-  const { metadata, hardState, snapshot, entries } = log;
+function writeSegment(disk: Disk, path: string, log: NewLog): void {
+  const { metadata, hardState, snapshot } = log;
   const file = disk.open(path, { mode: "create" });
   try {
     const encoder = new RecordEncoder(/* crc */ 0);
-    let offset = 0;
-    const flush = (): void => {
-      file.writeBlocking(encoder.view(), offset);
-      offset += encoder.length;
-      encoder.reset();
-    };
     encoder.addCrc();
     encoder.addMetadata(metadata);
-    encoder.addState({ ...hardState, commit: snapshot.index });
+    encoder.addState(hardState);
     encoder.addSnapshot(snapshot);
-    for (const entry of entries) {
-      encoder.addEntry(entry);
-      if (encoder.length < WRITE_BYTES) continue;
-      flush();
-      yield STEP_US;
-    }
-    encoder.addState({ ...hardState, commit: Math.max(hardState.commit, snapshot.index) });
-    flush();
+    encoder.addState(hardState);
+    file.writeBlocking(encoder.view(), 0);
     file.syncBlocking();
   } finally {
     file.close();

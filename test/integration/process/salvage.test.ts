@@ -80,7 +80,7 @@ function fileOf(bytes: Buffer) {
 test("without meta pages, the stored checksum proves that the scan is complete", async () => {
   const { report, found } = await recoverImage(withDatabase((bytes) => bytes.fill(0, 0, 8192)));
   assert.deepEqual(
-    [report.verdict, report.facts.integrity.status, writer.wrongKeys(found, writer.revision)],
+    [report.verdict, report.facts.continuity.status, writer.wrongKeys(found, writer.revision)],
     ["unverified", "confirmed", []],
   );
 });

@@ -185,9 +185,9 @@ for (const [variant, config] of Object.entries(VARIANTS)) {
       outage.damage(name, n);
       const damaged = imageOf(disk);
       const result = await outage.start();
-      const hasLostEnd = name === "wal-tail-lost" || name === "wal-empty";
+      const isWalDamaged = name.startsWith("wal-");
       const hasNoBase = variant === "purged WAL" && name.startsWith("db-");
-      const needsOperator = hasLostEnd || /db-(missing|empty|truncated|old)/.test(name);
+      const needsOperator = isWalDamaged || /db-(missing|empty|truncated|old)/.test(name);
       if (hasNoBase || (needsOperator && config.size === 1)) {
         assert.match(result, /; run "etcdutl recover --data-dir \/data"/);
         assert.deepEqual(imageOf(disk), damaged);
@@ -198,7 +198,7 @@ for (const [variant, config] of Object.entries(VARIANTS)) {
       }
       assert.equal(result, "serves");
       assert.match(outage.repairs, /^Repaired: .*$/);
-      assert.equal(/new ID/.test(outage.repairs), hasLostEnd);
+      assert.equal(/new ID/.test(outage.repairs), isWalDamaged);
       assert.match([...disk.contentsOf("/data").keys()].join(), /\.broken|\.corrupted|\.evicted/);
       outage.cluster.stop(1);
       assert.equal(await outage.start(), "serves");
@@ -297,31 +297,29 @@ test("rebuilds stop if the disk is full or keeps corrupting the database", async
   assert.equal(disk.list("/data/member/snap").filter((name) => name.includes("db")).length, 2);
 });
 
-for (const name of ["wal-hole", "db-bit"] as const) {
-  test(`the repair of ${name} survives a power loss at any file operation`, async () => {
-    const outage = new Outage({ size: 1 });
-    const { cluster } = outage;
-    const disk = cluster.diskOf(1);
-    outage.damage(name, 40);
-    for (let call = 1, isInterrupted = true; isInterrupted; call += scaled(5, 1)) {
-      const damaged = disk.image();
-      cluster.checks.beginHistory();
-      disk.losePowerAt(call);
-      try {
-        outage.launch();
-        cluster.until(() => disk.hasLostPower || cluster.node(1).isUp || outage.errors.size > 0);
-      } catch (error) {
-        if (!(error instanceof PowerLoss)) throw error;
-      }
-      isInterrupted = !cluster.node(1).isUp;
-      assert.ok(isInterrupted || call > 50);
-      cluster.crash(1);
-      assert.equal(await outage.start(), "serves", `call ${call}`);
-      cluster.crash(1);
-      disk.mount(damaged);
+test("a rebuild survives a power loss at any file operation", async () => {
+  const outage = new Outage({ size: 1 });
+  const { cluster } = outage;
+  const disk = cluster.diskOf(1);
+  outage.damage("db-bit", 40);
+  for (let call = 1, isInterrupted = true; isInterrupted; call += scaled(5, 1)) {
+    const damaged = disk.image();
+    cluster.checks.beginHistory();
+    disk.losePowerAt(call);
+    try {
+      outage.launch();
+      cluster.until(() => disk.hasLostPower || cluster.node(1).isUp || outage.errors.size > 0);
+    } catch (error) {
+      if (!(error instanceof PowerLoss)) throw error;
     }
-  });
-}
+    isInterrupted = !cluster.node(1).isUp;
+    assert.ok(isInterrupted || call > 50);
+    cluster.crash(1);
+    assert.equal(await outage.start(), "serves", `call ${call}`);
+    cluster.crash(1);
+    disk.mount(damaged);
+  }
+});
 
 test("without a quorum, damaged members keep their data in place", async () => {
   const outage = new Outage({ size: 3, autoJoin: true });

@@ -64,6 +64,8 @@ interface Branch extends Revision {
 export interface PageScan {
   /** Newest first. */
   readonly roots: readonly Root[];
+  /** The highest index in any root, including those that seem to predate a restore. */
+  readonly maxIndex: number;
   readonly isWellFormed: boolean;
   leaves: Leaf[];
   /** The last revision in the newest root's tree, or undefined if that leaf is lost. */
@@ -131,7 +133,7 @@ interface ScanOptions {
 export function* scanPages(path: string, options: ScanOptions): Steps<PageScan> {
   const { disk, isWellFormed, wal, onProgress } = options;
   if (!disk.exists(path))
-    return { roots: [], leaves: [], isWellFormed: false, treeRevision: undefined };
+    return { roots: [], maxIndex: 0, leaves: [], isWellFormed: false, treeRevision: undefined };
   const file = withFile(disk, path, (source) => new PageFile(disk, source));
   const forest = new Forest();
   const committed = withFile(disk, path, readValidMetas).map(({ root }) => root);
@@ -161,7 +163,8 @@ export function* scanPages(path: string, options: ScanOptions): Steps<PageScan> 
   );
   // The check also passes if the meta page points at a leaf that is no root.
   const hasIntactRoot = roots.some((root) => isIntact(root) === 1);
-  return { roots, ...forest.classify(file, roots, hasIntactRoot) };
+  const maxIndex = found.reduce((max, { index }) => Math.max(max, index), 0);
+  return { roots, maxIndex, ...forest.classify(file, roots, hasIntactRoot) };
 }
 
 /**
@@ -217,7 +220,11 @@ class Forest {
     }
   }
 
-  classify(file: PageFile, roots: readonly Root[], isWellFormed: boolean): Omit<PageScan, "roots"> {
+  classify(
+    file: PageFile,
+    roots: readonly Root[],
+    isWellFormed: boolean,
+  ): Omit<PageScan, "roots" | "maxIndex"> {
     const [newest] = roots;
     const compacted = newest?.compactRevision ?? 0;
     const bucket = newest?.buckets.get(Bucket.key);

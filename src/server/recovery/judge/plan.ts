@@ -1,6 +1,6 @@
 // Decides what to do about a data directory, from its inspection alone:
 //
-//   the WAL has every vote and entry   "trim-wal", "quarantine", or "rebuild" if that is exact
+//   the WAL has every vote and entry   "quarantine", or "rebuild" if that is exact
 //   it may have lost some              "replace", because the ID must never vote again
 //   and no quorum of others is left    "recover", because only an operator may accept a loss
 //   an operator's work is unfinished   "mount" or "restore"
@@ -21,7 +21,7 @@ interface Damage {
   readonly problem: string;
 }
 
-type Action = "trim-wal" | "quarantine" | "rebuild" | "replace" | "recover" | "mount" | "restore";
+type Action = "quarantine" | "rebuild" | "replace" | "recover" | "mount" | "restore";
 export type Plan = { readonly action: "start" } | (Damage & { readonly action: Action });
 
 const NO_SNAPSHOT_FILE =
@@ -30,7 +30,7 @@ const RUNBOOK = 'see "etcdctl runbook member-does-not-start"';
 
 export function planFor(inspection: Inspection): Plan {
   const { wal, database, members } = inspection;
-  const { path, commits, corruption } = database;
+  const { path, corruption } = database;
   const giveUp = lastResort(inspection);
   const loss = findLoss(inspection);
   const hole = findHole(inspection);
@@ -44,15 +44,7 @@ export function planFor(inspection: Inspection): Plan {
   const damage = loss ?? unusable ?? hole;
   if (damage === undefined) return { action: "start" };
   if (inspection.mayBeUnmounted) return { ...damage, action: "mount" };
-  if (loss !== undefined) return { ...loss, action: giveUp };
-  if (unusable === undefined) {
-    const appliedIndex = commits[0]?.hasChecksums ? (commits[0].appliedIndex ?? 0) : 0;
-    const isCovered = appliedIndex > 0 && reachFrom(wal, appliedIndex) === wal.lastIndex;
-    return {
-      ...damage,
-      action: isCovered && !isForeign(inspection, commits[0]!) ? "trim-wal" : giveUp,
-    };
-  }
+  if (loss !== undefined || unusable === undefined) return { ...damage, action: giveUp };
   // Term 1 belongs to the bootstrap or restore, so the peers may never have run.
   const canAskPeers = !hole && members.length > 1 && (wal.hardState?.term ?? 0) > 1;
   return { ...damage, action: canAskPeers ? "quarantine" : "rebuild" };
@@ -217,7 +209,6 @@ export function nextStep(
   // Another member may have the acknowledged writes that this one has lost.
   const recoverBest = `stop all members and ${recover} on the member with the best data; ${RUNBOOK}`;
   return {
-    "trim-wal": `${start} drops the damaged part of the WAL, which its database has already applied`,
     quarantine: `${start} fetches the database from a peer`,
     rebuild: `${start} rebuilds the database from the WAL`,
     mount: `mount the volumes that hold ${options.dataDir} and ${options.walDir}; ${RUNBOOK}`,

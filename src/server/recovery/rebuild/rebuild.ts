@@ -153,9 +153,8 @@ class Rebuild {
     const isNew = mode === "intact" && wal.snapshots.at(-1)?.index === wal.lastIndex;
     const ahead = [...this.#donors.values()].find(({ index }) => index > draft.index);
     const { commits, corruption } = database;
-    const hasLastCommit =
-      (corruption ? commits.length === 2 && commits[0]!.hasRoot : commits.length !== 1) &&
-      scan.roots.every(({ index }) => index <= wal.lastIndex);
+    const isReadable = commits[0] ? commits.length === 2 && commits[0].hasRoot : !corruption;
+    const hasLastCommit = isReadable && scan.maxIndex <= wal.lastIndex;
     const end = weakest(
       contradictedIf(loss, loss?.problem ?? ""),
       draft.facts.end,
@@ -324,8 +323,8 @@ class Rebuild {
     const proof = isMatch ? ", which reproduce the database's checksum" : "";
     // Without a matching checksum, the base must be the only state that there is.
     // Like etcd, trust a WAL without a database only until its first snapshot.
-    const hasPast = root?.index || otherWal || wal.snapshots.at(-1)?.index;
-    const isAlone = commit ? commit === database.commits[0] : !hasPast;
+    const hasPast = root?.index || otherWal || records.timeline || wal.snapshots.at(-1)?.index;
+    const isAlone = commit ? commit === database.commits[0] && wal.holes.length === 0 : !hasPast;
     const isOnlyState = isOwn && this.#donors.size === 0 && (isAlone || !usesPages);
     const isTied = isMatch || (isOnlyState && (tie === "agrees" || tie === "unknown"));
     return {
@@ -389,7 +388,6 @@ class Rebuild {
     const draft = yield* salvage(deps, usable, { ...this.#options, scan: merged, donated });
     // The base's checksum is our own, and does not vouch for what it was made from.
     const { facts } = base && isOnBase ? base : draft;
-    const integrity = weakest(draft.facts.integrity, facts.integrity);
     const history = weakest(
       contradictedIf(
         this.#hasForked,
@@ -411,7 +409,7 @@ class Rebuild {
     );
     return {
       ...draft,
-      facts: { ...draft.facts, history, integrity, rules: facts.rules },
+      facts: { ...draft.facts, history, rules: facts.rules },
       sources: [...(base?.sources ?? []), ...draft.sources.slice(Number(isOnBase)), ...sources],
     };
   }

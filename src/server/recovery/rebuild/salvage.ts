@@ -2,7 +2,7 @@
 // file's pages has found, and fills the remaining gaps from the WAL (redo.ts).
 //
 // Heuristics may choose between the possible states of a key, but then the key is listed, or the
-// revisions in question are reported as a gap. Only the stored checksum can lift those doubts.
+// revisions in question are reported as a gap. The result is never exact.
 
 import { dirname } from "node:path/posix";
 import { assert } from "../../../base/assert.ts";
@@ -205,10 +205,12 @@ function* fill(
     ],
     facts: {
       access,
-      integrity: unknownIf(
-        !isMatch,
-        "no checksum confirms the database's pages, so a changed byte could go unnoticed",
-      ),
+      integrity: {
+        status: "unknown",
+        reason: isMatch
+          ? "the pages match their checksum, but no replay confirms them"
+          : "no checksum confirms the database's pages, so a changed byte could go unnoticed",
+      },
       history: unknownIf(!isTied, "nothing proves that the WAL continues this database"),
       rules: replayed?.rules ?? CONFIRMED,
       continuity: contradictedIf(
