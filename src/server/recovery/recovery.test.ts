@@ -202,6 +202,23 @@ test("a damaged WAL is not trimmed to fit another cluster's database", async () 
   assert.notEqual((await runRecover(cluster, 1).catch(() => undefined))?.report.verdict, "exact");
 });
 
+test("the db.corrupted of an earlier repair does not confirm a rebuild", async () => {
+  const cluster = TestCluster.started({ size: 1, options: SMALL });
+  const disk = cluster.diskOf(1);
+  replaceFile(disk, `${DATABASE}.corrupted`, writeTwice(cluster, "k", 15).get(DATABASE)!);
+  disk.remove(DATABASE);
+  assert.match((await runRecover(cluster, 1)).report.reasons.join(), /no current database/);
+});
+
+test("a newer db.corrupted reveals that the other files were set back", async () => {
+  const cluster = TestCluster.started({ size: 1, options: SMALL });
+  const early = writeTwice(cluster, "k", 2);
+  cluster.diskOf(1).rename(DATABASE, `${DATABASE}.corrupted`);
+  writeImage(cluster.diskOf(1), early);
+  replaceInDatabase(cluster, "<k/0>", "<k/1>");
+  assert.match(await startupError(cluster), /db.corrupted has applied entry/);
+});
+
 test("a lost meta page may have described a later commit", async () => {
   const cluster = TestCluster.started({ size: 1, options: SMALL });
   writeTwice(cluster, "k", 2);

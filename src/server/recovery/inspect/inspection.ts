@@ -103,6 +103,8 @@ export interface Inspection {
   readonly v2Keys: readonly string[];
   /** Undefined if the database is usable. */
   readonly pages: PageScan | undefined;
+  /** The applied index of `db.corrupted`, or 0. */
+  readonly setAsideIndex: number;
   readonly snapFile: ReturnType<typeof lastSnapFile>;
   /** A WAL in the default location, although --wal-dir names another. */
   readonly otherWal: WalScan | undefined;
@@ -197,6 +199,7 @@ export function* inspect(
       verified && !isSetAside
         ? undefined
         : yield* scanPages(path, { disk, wal, isWellFormed: false }),
+    setAsideIndex: lastAppliedIndex(readCommits(disk, paths.corrupted)),
     snapFile: lastSnapFile(disk, options),
     otherWal: hasOtherLog(disk, options)
       ? yield* scanWal(disk, `${paths.member}/wal`, {})

@@ -118,7 +118,7 @@ export function findLoss(inspection: Inspection): Damage | undefined {
   // A usable database is a better witness than the rest, which may be left over from another log.
   if (pages === undefined && appliedIndex > 0) return undefined;
   const { index, term: pageTerm, revision } = pageEvidence(pages);
-  const { snapFile, dropped } = inspection;
+  const { snapFile, dropped, setAsideIndex } = inspection;
   const witness = [
     index > wal.lastIndex && `a page of ${database.path} has applied entry ${index}`,
     pageTerm > (termAt(wal, index) ?? pageTerm) &&
@@ -128,6 +128,7 @@ export function findLoss(inspection: Inspection): Damage | undefined {
     pages &&
       records.stampIndex > wal.lastIndex &&
       `a local record was written at entry ${records.stampIndex}`,
+    setAsideIndex > wal.lastIndex && `db.corrupted has applied entry ${setAsideIndex}`,
     dropped.index > wal.lastIndex && `a *.wal.broken file has entry ${dropped.index}`,
   ].find(Boolean);
   return witness ? { path, problem: `${witness}, but ${ends}` } : undefined;

@@ -89,7 +89,7 @@ export function* findBases(inspection: Inspection): Steps<Base[]> {
     const isVerified = commit === database.commits[0] && !database.corruption;
     if (!isVerified && (yield* verifyCommit(disk, commit)).problem) continue;
     const name = commit === database.commits[1] ? "its previous commit" : commit.path;
-    const isOwn = commit === received || !database.isOutdated;
+    const isOwn = commit === received || (isVerified && !database.isOutdated);
     bases.push({ name, commit, index: commit.appliedIndex, isOwn });
     break;
   }
@@ -160,6 +160,10 @@ class Rebuild {
       draft.facts.end,
       contradictedIf(draft.index > wal.lastIndex, `the WAL lacks entry ${draft.index}`),
       unknownIf(ahead, `${ahead?.name} is ahead of the WAL, so consider restoring it instead`),
+      unknownIf(
+        database.isOutdated && !inspection.received,
+        "no current database confirms the WAL's end",
+      ),
       unknownIf(!hasLastCommit, "the database's last commit is unreadable, so it may be ahead"),
       contradictedIf(
         isBehindPages(draft),
@@ -326,7 +330,10 @@ class Rebuild {
     const hasPast = root?.index || otherWal || records.timeline || wal.snapshots.at(-1)?.index;
     const isAlone = commit ? commit === database.commits[0] && wal.holes.length === 0 : !hasPast;
     const isOnlyState = isOwn && this.#donors.size === 0 && (isAlone || !usesPages);
-    const isTied = isMatch || (isOnlyState && (tie === "agrees" || tie === "unknown"));
+    // A file cannot vouch for its own previous commit.
+    const isTied =
+      (isMatch && commit?.path !== database.path) ||
+      (isOnlyState && (tie === "agrees" || tie === "unknown"));
     return {
       ...replayed,
       doubts: new Doubts(),
