@@ -210,6 +210,14 @@ test("the db.corrupted of an earlier repair does not confirm a rebuild", async (
   assert.match((await runRecover(cluster, 1)).report.reasons.join(), /no current database/);
 });
 
+test("a db.corrupted beside an empty database does not confirm a rebuild", async () => {
+  const cluster = TestCluster.started({ size: 1 });
+  const disk = cluster.diskOf(1);
+  replaceFile(disk, `${DATABASE}.corrupted`, writeTwice(cluster, "k", 2).get(DATABASE)!);
+  replaceFile(disk, DATABASE, new Uint8Array(0));
+  assert.match(await startupError(cluster), /no current database/);
+});
+
 test("a newer db.corrupted reveals that the other files were set back", async () => {
   const cluster = TestCluster.started({ size: 1, options: SMALL });
   const early = writeTwice(cluster, "k", 2);

@@ -12,6 +12,7 @@ import type { Steps } from "../../../base/job.ts";
 import { removeQuietly } from "../../../io/io.ts";
 import { attempt, isProgrammingError, runInSlices, type Task } from "../../../io/task.ts";
 import { ROOT } from "../../../state/auth/auth-store.ts";
+import { memberPaths } from "../../../storage/data-dir.ts";
 import { checkDiskSpace, DiskSpaceError, WAL_RESERVE_BYTES } from "../../../storage/disk-space.ts";
 import { reachFrom, termAt } from "../../../storage/wal/scan.ts";
 import { type Commit, type Inspection, readCommits, verifyCommit } from "../inspect/inspection.ts";
@@ -155,13 +156,16 @@ class Rebuild {
     const { commits, corruption } = database;
     const isReadable = commits[0] ? commits.length === 2 && commits[0].hasRoot : !corruption;
     const hasLastCommit = isReadable && scan.maxIndex <= wal.lastIndex;
+    // A quarantine leaves no `db`, so a file beside an empty one is from an earlier repair.
+    const isLeftover =
+      database.isSetAside && inspection.disk.exists(memberPaths(inspection.options).database);
     const end = weakest(
       contradictedIf(loss, loss?.problem ?? ""),
       draft.facts.end,
       contradictedIf(draft.index > wal.lastIndex, `the WAL lacks entry ${draft.index}`),
       unknownIf(ahead, `${ahead?.name} is ahead of the WAL, so consider restoring it instead`),
       unknownIf(
-        database.isOutdated && !inspection.received,
+        (database.isOutdated || isLeftover) && !inspection.received,
         "no current database confirms the WAL's end",
       ),
       unknownIf(!hasLastCommit, "the database's last commit is unreadable, so it may be ahead"),
