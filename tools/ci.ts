@@ -61,7 +61,7 @@ async function runSmallerJobs(): Promise<void> {
   else runner.skip(CONSOLE, `install ${missing.join(" ")}, or set CI=1 to have that done`);
   await foreground("backup-guide", "npm test -- test/integration/operate/pages -t 'backup guide'");
   // `npm start` must work on the Node.js that is installed.
-  await foreground("source-build", "env -u QUORATE_PROGRAMS npm test -- test/integration/launcher");
+  await foreground("source-build", "npm test -- test/integration/launcher");
 }
 
 async function runCpuBoundJobs(): Promise<void> {

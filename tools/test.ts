@@ -37,12 +37,14 @@ const SLOW_FILES =
   /\b(golden|membership|mixed-cluster|startup-failures|migration|rounds|runbooks|pages|auto-maintenance[\w-]*)\.test\.ts$/;
 /**
  * A file belongs to the first batch that matches it; see test-batch.ts. Each tier runs its
- * simulated clusters in one batch, because optimizing the server takes seconds in every process.
+ * simulated clusters in few batches, because optimizing the server takes seconds in every process.
  */
 const BATCHES = [
   /^(test\/simulation|src\/(api|server|cmd))\//,
   /^(packages|src\/(net|io|client|proxy|daemon|cli|console))\//,
   /^(?!test\/(integration|compat)\/)/,
+  // As one batch, these would come close to the timeout.
+  /^test\/integration\/simulation\/[a-d]/,
   /^test\/integration\/(simulation|auth)\//,
 ];
 /** A test file with this comment runs in its own process instead of a batch. */

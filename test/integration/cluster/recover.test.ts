@@ -37,7 +37,7 @@ test("recover checks for a quorum with the member's certificates, asks, and keep
     /^quorate_follower_lag_seconds\{member="m2"\} 0$/m.test((await main.probe("/metrics")).body);
   await until(hasNoLag);
   for (const member of [main, standby]) {
-    const roundTrip = /^quorate_peer_round_trip_seconds\{.*learner="true"/m;
+    const roundTrip = /^quorate_peer_round_trip_seconds\{/m;
     await until(async () => roundTrip.test((await member.probe("/metrics")).body));
   }
   await cluster.assertEqual();

@@ -1,5 +1,6 @@
 // Environment variables meant for other Node.js applications must not affect a member.
 
+import "./source-build.ts";
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { readFileSync, writeFileSync } from "node:fs";

@@ -1,5 +1,6 @@
 // Tests how bin/ handles signals that arrive before Node.js runs the entry point.
 
+import "./source-build.ts";
 import assert from "node:assert/strict";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
