@@ -746,7 +746,7 @@ class ClientTlsFlags {
     "client-cert-file",
     text,
     "",
-    "Client certificate for 'etcd validate --migration'. A member does not connect to itself.",
+    "Client certificate for 'etcd validate --migration'. A member does not use it.",
   );
   readonly clientKeyFile: ServerFlag<string> = flag(
     "client-key-file",
@@ -999,8 +999,8 @@ class MaintenanceSection {
     "auto-repair",
     bool,
     true,
-    "Replace a corrupted or diverged database with a peer's or an exact rebuild, and " +
-      "join again. If false, a corrupted member exits and a diverged member keeps serving.",
+    "Replace a corrupted or diverged database with a peer's or an exact rebuild, and let " +
+      "--auto-join replace a damaged member. If false, a corrupted member exits and a diverged member keeps serving.",
   );
   readonly backup: BackupFlags = new BackupFlags();
 }

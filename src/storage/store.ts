@@ -479,7 +479,7 @@ export function encodeCommitHint(hint: CommitHint): Uint8Array {
 }
 
 /** Returns a field of the hint of Quorate's last commit, even if that is outdated. */
-export function hinted(view: View, field: "appliedIndex" | "txid"): number | undefined {
+export function readHintField(view: View, field: "appliedIndex" | "txid"): number | undefined {
   const bytes = view.bucket(Bucket.meta)?.get(MetaKey.commitHint);
   return bytes && readUint64(bytes, HINT_FIELDS.indexOf(field) * HINT_FIELD_BYTES);
 }

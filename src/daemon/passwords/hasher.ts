@@ -1,6 +1,6 @@
 // Runs bcrypt off the main thread, so that hashing does not block the event loop.
 //
-// The native addon runs on libuv's thread pool, and is as fast as etcd from the first login. A
+// The native addon runs on libuv's thread pool, and needs no warm-up for the first login. A
 // worker thread has to start and compile bcrypt first. That takes four times the CPU time, which
 // under a small CPU limit exceeds etcdctl's timeout of 2 s. The worker is therefore only the
 // fallback, for hosts that cannot load the addon and for hashes that may have to be aborted.

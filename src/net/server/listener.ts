@@ -150,12 +150,8 @@ export class Listener {
   *checkAccepts(clock: Pick<Clock, "after">): Task {
     const bound = this.#server.address();
     if (bound === null || typeof bound === "string") return;
-    if (this.#activity !== "accepting")
-      yield* this.#sendProbe(
-        clock,
-        WILDCARDS.has(bound.address) ? "127.0.0.1" : bound.address,
-        bound.port,
-      );
+    const host = WILDCARDS.has(bound.address) ? "127.0.0.1" : bound.address;
+    if (this.#activity !== "accepting") yield* this.#sendProbe(clock, host, bound.port);
     if (this.#activity === "failing")
       throw new Error(`${this.address} is not accepting connections`);
     this.#activity = "idle";

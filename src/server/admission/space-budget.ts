@@ -28,7 +28,7 @@ const MIN_HISTORY_RATIO = 0.05;
  * @fixed It follows from the interval between log snapshots.
  */
 const PEAK_WAL_SEGMENTS = 7;
-/** An extended budget, as a multiple of the history at that time. */
+/** `tryExtend` raises the budgets to this multiple of the current history. */
 const EXTENSION_FACTOR = 1.25;
 
 export interface HistoryBudget {

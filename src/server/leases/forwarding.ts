@@ -1,6 +1,6 @@
 // Forwards lease requests to the leader's peer port, because only the leader tracks lease expiry.
-// If the leader changes, the request is retried on the new one until it times out. That must not
-// wait for a timeout, because the election has already used up a part of the client's TTL.
+// If the leader changes, the request is retried on the new one immediately, because the election
+// has already used up part of the lease's TTL.
 //
 // If the leader runs Quorate, renewals that arrive in the same event-loop iteration are batched. A
 // leader that runs etcd needs one HTTP request, and therefore one connection, per renewal in

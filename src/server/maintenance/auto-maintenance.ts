@@ -62,7 +62,10 @@ const LOG_REPEAT_MS = 3600_000;
 const ROUTINE_TIMING = { peerTimeoutMs: 2000, minRetryMs: 30_000, maxRetryMs: 3600_000 };
 /** The same for the rules that writes may be waiting for. */
 const URGENT_TIMING = { peerTimeoutMs: 100, minRetryMs: 200, maxRetryMs: 2000 };
-/** A drop to this fraction of the pages in use ends the backoff of a defragmentation. */
+/**
+ * A repack backs off unless it reduces the pages in use to this fraction. The same reduction ends
+ * the backoff of a shrink.
+ */
 const PROGRESS_RATIO = 0.9;
 
 interface MaintenanceEvent {

@@ -89,7 +89,7 @@ export class IndexCheckpointer {
   #writtenBytesAtCheckpoint: number;
   /** The ID of the latest checkpoint that this object wrote, or 0 if there is none. */
   #writtenId = 0;
-  /** The ID of the checkpoint that it replaced. */
+  /** The ID of the checkpoint that `#writtenId` replaced, or 0. */
   #replacedId = 0;
   #isSaving = false;
   /** Set at shutdown, when encoding a checkpoint no longer has to yield after every few keys. */
@@ -204,7 +204,7 @@ export class IndexCheckpointer {
   *#save(): Task {
     const { clock, disk, state, backend, dataDir } = this.#deps;
     assert(!this.#isSaving, "two index checkpoints are written concurrently");
-    // Checkpoints that cannot be removed must not pile up, so this second attempt may throw.
+    // The first removal ignores errors. Retry it and fail, so that old checkpoints cannot pile up.
     const replacedPath = checkpointPath(dataDir, this.#replacedId);
     if (disk.exists(replacedPath)) disk.remove(replacedPath);
     const checkpoint = state.startIndexCheckpoint();

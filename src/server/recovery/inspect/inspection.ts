@@ -21,7 +21,7 @@ import {
   snapshotDbFileName,
 } from "../../../storage/snapshot/snapshots.ts";
 import type { V2Membership } from "../../../storage/snapshot/v2-store.ts";
-import { hinted } from "../../../storage/store.ts";
+import { readHintField } from "../../../storage/store.ts";
 import { verifySteps } from "../../../storage/verify.ts";
 import { NO_SNAPSHOT, type WalSnapshot } from "../../../storage/wal/read-log.ts";
 import type { WalEntry } from "../../../storage/wal/record.ts";
@@ -262,8 +262,8 @@ function readCommit(file: File, meta: Meta): Omit<Commit, "path" | "meta"> {
   const index = numberAt(MetaKey.consistentIndex);
   // Quorate stores the index twice, so a flipped bit cannot pass for evidence of lost entries.
   const isCredible =
-    !hasChecksums(view) || index === unlessDamaged(() => hinted(view, "appliedIndex"));
-  const txid = hasChecksums(view) ? unlessDamaged(() => hinted(view, "txid")) : meta.txid;
+    !hasChecksums(view) || index === unlessDamaged(() => readHintField(view, "appliedIndex"));
+  const txid = hasChecksums(view) ? unlessDamaged(() => readHintField(view, "txid")) : meta.txid;
   return {
     hasRoot: isCredible && Boolean(index) && (txid ?? 0) >= meta.txid,
     appliedIndex: isCredible ? index : undefined,
