@@ -1,6 +1,6 @@
 // The space guarantee at full size: three members with default flags, under a real API server. It
-// fills 85% of the quota with ConfigMaps, and then rewrites twice what is left. No write may fail,
-// and the files must then shrink by themselves. Needs Go, openssl and 15 GB of disk space.
+// fills 85% of the quota with ConfigMaps, and then rewrites 30% of the quota. No write may fail,
+// and the files must then fit the quota. Needs Go, openssl and 15 GB of disk space.
 //
 //   npm run test:e2e -- space-kubernetes
 

@@ -37,7 +37,8 @@ test("recover checks for a quorum with the member's certificates, asks, and keep
     /^quorate_follower_lag_seconds\{member="m2"\} 0$/m.test((await main.probe("/metrics")).body);
   await until(hasNoLag);
   for (const member of [main, standby]) {
-    const roundTrip = /^quorate_peer_round_trip_seconds\{/m;
+    const peer = member === main ? "m2" : "m1";
+    const roundTrip = RegExp(`^quorate_peer_round_trip_seconds\\{member="${peer}"\\}`, "m");
     await until(async () => roundTrip.test((await member.probe("/metrics")).body));
   }
   await cluster.assertEqual();
