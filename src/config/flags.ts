@@ -746,7 +746,7 @@ class ClientTlsFlags {
     "client-cert-file",
     text,
     "",
-    "Client certificate for 'etcd validate --migration'. A member does not use it.",
+    "Client certificate for 'etcd validate --migration'. A member only validates it.",
   );
   readonly clientKeyFile: ServerFlag<string> = flag(
     "client-key-file",
