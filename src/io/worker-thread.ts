@@ -1,9 +1,8 @@
 // Requests and replies between the main thread and a worker thread. The worker starts with the
 // first request. If it crashes, its pending requests fail and the next request starts a new worker.
-//
-// Workers keep the process's priority, because systemd's `SystemCallFilter=~@resources` kills a
-// process that calls setpriority(2).
 
+import { readFileSync } from "node:fs";
+import { getPriority, setPriority } from "node:os";
 import { parentPort, Worker, type WorkerOptions } from "node:worker_threads";
 import { mappableBytes } from "./host-limits.ts";
 
@@ -103,4 +102,18 @@ export function serveRequests<Request, Reply>(
   };
   // An unhandled rejection ends the worker, which fails its requests.
   parentPort!.on("message", (request: Envelope<Request>) => void respond(request));
+}
+
+/** Slightly favors the main thread. With 5, a worker starved beside 12 busy threads. */
+const NICE_INCREMENT = 2;
+
+/** Lowers the priority of the calling thread, where that is safe. Only Linux has one per thread. */
+export function lowerThreadPriority(): void {
+  try {
+    // A filter such as systemd's `SystemCallFilter=~@resources` would kill the process.
+    if (/^Seccomp:\s+0$/m.test(readFileSync("/proc/thread-self/status", "latin1")))
+      setPriority(getPriority() + NICE_INCREMENT);
+  } catch {
+    // The thread keeps the process's priority.
+  }
 }

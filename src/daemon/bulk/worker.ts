@@ -2,7 +2,7 @@
 
 import { FileReader } from "../../io/file-reader.ts";
 import { type LibcFunction, libcFunction } from "../../io/libc.ts";
-import { serveRequests } from "../../io/worker-thread.ts";
+import { lowerThreadPriority, serveRequests } from "../../io/worker-thread.ts";
 import { keyValueHashJob } from "../../state/mvcc/hash.ts";
 import { compressJob, estimateCompressionJob } from "../../storage/backup/compression.ts";
 import type { PageSource } from "../../storage/bolt/page.ts";
@@ -65,4 +65,5 @@ function runBatch({ sessionId, path, descriptor, batch }: BulkRequest): Batch | 
   return run.batch;
 }
 
+lowerThreadPriority();
 serveRequests(runBatch);
