@@ -159,7 +159,7 @@ function finish(state: State, outcome: ApplyOutcome): void {
   }
   // A transaction has already set its own revision.
   outcome.revision ||= state.mvcc.currentRevision;
-  state.records.setApplied(outcome.index, outcome.term, state.mvcc.checksums.sum);
+  state.records.setApplied(outcome.index, outcome.term, state.mvcc.checksums.sum, outcome.idLow48);
 }
 
 function applyRequest(state: State, data: Uint8Array, outcome: ApplyOutcome): void {

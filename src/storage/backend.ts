@@ -275,7 +275,8 @@ export class Backend {
   }
 
   /** Marks the end of a raft entry. All changes since the previous call belong to that entry. */
-  setApplied(index: number, term: number, liveChecksum = 0): void {
+  setApplied(index: number, term: number, liveChecksum = 0, requestId = 0): void {
+    if (requestId !== 0) this.#queue.requestId = requestId;
     this.#queue.liveChecksum = liveChecksum;
     this.#queue.setApplied(index, term);
   }
@@ -286,6 +287,14 @@ export class Backend {
    */
   get liveChecksum(): number {
     return this.#queue.liveChecksum;
+  }
+
+  /**
+   * The lower 48 bits of the last applied request's ID, or 0 if unknown. Indexes and terms repeat
+   * in a clone and after a restore, but IDs start at a random value, so this identifies the log.
+   */
+  get requestId(): number {
+    return this.#queue.requestId;
   }
 
   /** Like `setApplied`, but may rewind. For a database that starts at a new log position. */

@@ -86,6 +86,8 @@ export class CommitQueue {
   checkpointId = 0;
   /** See `Backend.liveChecksum`. */
   liveChecksum = 0;
+  /** See `Backend.requestId`. */
+  requestId = 0;
   checksums!: RunningChecksums;
   #isCommitting = false;
   /** Set by `close` in the failed state: called when no more writes are in flight. */
@@ -106,8 +108,7 @@ export class CommitQueue {
 
   /** Loads the state of `store` and starts an empty batch. */
   #load(store: Store): void {
-    const { missingBuckets, appliedIndex, term, lastRevision, checkpointId, liveChecksum } =
-      readStoreSummary(store);
+    const { missingBuckets, appliedIndex, term, lastRevision, ...hints } = readStoreSummary(store);
     this.checksums = new RunningChecksums(store.db.view, /* hasNoRecords */ lastRevision === 0);
     this.#store = store;
     this.#missingBuckets = missingBuckets;
@@ -115,8 +116,9 @@ export class CommitQueue {
     this.#term = term;
     this.#hasAppliedSinceLoad = false;
     this.#lastRevision = lastRevision;
-    this.checkpointId = checkpointId;
-    this.liveChecksum = liveChecksum;
+    this.checkpointId = hints.checkpointId;
+    this.liveChecksum = hints.liveChecksum;
+    this.requestId = hints.requestId;
     this.#openBatch = this.#newBatch();
     this.#openBatch.mustCommit = missingBuckets.length > 0;
     this.#batches = [this.#openBatch];
@@ -369,6 +371,7 @@ export class CommitQueue {
     const hint = encodeCommitHint({
       checkpointId: this.checkpointId,
       liveChecksum: this.liveChecksum,
+      requestId: this.requestId,
       txid: db.view.meta.txid + 1,
       freePageCount: db.freelist.hasPageCount ? db.freelist.unusedPageCount : 0,
       appliedIndex: batch.appliedIndex,

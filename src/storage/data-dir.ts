@@ -1,7 +1,8 @@
 // The data directory of a member, with etcd's layout:
 //
 //   <data-dir>/member/snap/db                      the database
-//                         /db.corrupted            the last database that was found to be corrupted
+//                         /db.corrupted            the database of a quarantined member
+//                         /db.corrupted.old        the same file, after the repair
 //                         /<term>-<index>.snap     Raft snapshots (membership only, no keys)
 //                         /<index>.snap.db         databases received from a leader
 //                    /quorate-*                    Quorate's own files (local-records.ts)
@@ -38,6 +39,7 @@ export function memberPaths({ dataDir, walDir }: DataDirOptions): {
   snap: string;
   database: string;
   corrupted: string;
+  replaced: string;
   wal: string;
 } {
   const member = `${dataDir}/member`;
@@ -46,6 +48,7 @@ export function memberPaths({ dataDir, walDir }: DataDirOptions): {
     snap: `${member}/snap`,
     database: `${member}/snap/db`,
     corrupted: `${member}/snap/db.corrupted`,
+    replaced: `${member}/snap/db.corrupted.old`,
     wal: walDir ?? `${member}/wal`,
   };
 }
@@ -65,6 +68,7 @@ export class DataDir {
   readonly hasWal: boolean;
   /** True if the database file existed when the directory was opened. */
   readonly hadDatabase: boolean;
+  readonly #replacedPath: string;
   readonly #disk: Disk;
   readonly #log: Logger;
 
@@ -86,13 +90,14 @@ export class DataDir {
   }
 
   private constructor(disk: Disk, log: Logger, options: DataDirOptions) {
-    const { snap, database, corrupted, wal } = memberPaths(options);
+    const { snap, database, corrupted, replaced, wal } = memberPaths(options);
     this.#disk = disk;
     this.#log = log;
     this.records = localRecordsOf(disk, options);
     this.snapDirectory = snap;
     this.databasePath = database;
     this.corruptedPath = corrupted;
+    this.#replacedPath = replaced;
     this.walDirectory = wal;
     this.hasWal = hasWal(disk, wal);
     this.hadDatabase = disk.exists(database);
@@ -104,7 +109,7 @@ export class DataDir {
     return this.hasWal && !disk.exists(this.databasePath) && disk.exists(this.corruptedPath);
   }
 
-  /** Durably renames the database to db.corrupted, replacing any earlier file of that name. */
+  /** Durably renames the database to db.corrupted, and deletes the file of an earlier repair. */
   quarantineDatabase(problem: string): void {
     this.#log.error("database is corrupted; quarantining this member", {
       path: this.databasePath,
@@ -112,9 +117,19 @@ export class DataDir {
       error: problem,
     });
     const disk = this.#disk;
-    if (disk.exists(this.databasePath)) disk.rename(this.databasePath, this.corruptedPath);
+    if (disk.exists(this.databasePath)) {
+      disk.rename(this.databasePath, this.corruptedPath);
+      disk.remove(this.#replacedPath);
+    }
     // An empty file stands in for a missing database, because the name marks the quarantine.
     if (!disk.exists(this.corruptedPath)) disk.open(this.corruptedPath, { mode: "create" }).close();
+    this.#disk.syncDirectory(this.snapDirectory);
+  }
+
+  /** Call before a database serves, so that its predecessor cannot pass for it if it is lost. */
+  retireCorruptedDatabase(): void {
+    if (!this.#disk.exists(this.corruptedPath)) return;
+    this.#disk.rename(this.corruptedPath, this.#replacedPath);
     this.#disk.syncDirectory(this.snapDirectory);
   }
 

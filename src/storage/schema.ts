@@ -15,7 +15,7 @@
 //                     quorateIndex                        u64 BE; equals consistent_index unless
 //                                                         etcd applied entries after Quorate
 //                     quorateLeaseEpoch                   two u64 BE; see `LeaseEpoch` (leases.ts)
-//                     quorateSavedIndex                   five u64 BE: hints for the next startup,
+//                     quorateSavedIndex                   six u64 BE: hints for the next startup,
 //                                                         such as the ID of the index checkpoint;
 //                                                         see `CommitHint` (store.ts)
 //                     quorateChecksums                    two u32 BE; see checksum.ts

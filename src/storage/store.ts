@@ -416,6 +416,8 @@ interface StoreSummary {
   readonly checkpointId: number;
   /** See `Backend.liveChecksum`. */
   readonly liveChecksum: number;
+  /** See `Backend.requestId`. */
+  readonly requestId: number;
 }
 
 export function readStoreSummary(store: Store): StoreSummary {
@@ -429,6 +431,7 @@ export function readStoreSummary(store: Store): StoreSummary {
     lastRevision: readLastMainRevision(store),
     checkpointId: readCommitHint(store.db)?.checkpointId ?? 0,
     liveChecksum: readCommitHint(store.db)?.liveChecksum ?? 0,
+    requestId: requestIdIn(meta?.get(MetaKey.commitHint), numberAt(MetaKey.consistentIndex)),
   };
 }
 
@@ -458,7 +461,7 @@ function readLastMainRevision(store: Store): number {
 // valid only if their txid matches the meta page's. etcd's defragmentation resets the txid, which
 // can then reach the same value again, so the applied index must match too.
 
-interface CommitHint extends Pick<StoreSummary, "checkpointId" | "liveChecksum"> {
+interface CommitHint extends Pick<StoreSummary, "checkpointId" | "liveChecksum" | "requestId"> {
   readonly txid: number;
   /** The number of free pages as of the previous commit, or 0 if it was unknown. */
   readonly freePageCount: number;
@@ -471,6 +474,7 @@ const HINT_FIELDS = [
   "freePageCount",
   "appliedIndex",
   "liveChecksum",
+  "requestId",
 ] as const;
 const HINT_FIELD_BYTES = 8;
 
@@ -484,13 +488,22 @@ export function readHintField(view: View, field: "appliedIndex" | "txid"): numbe
   return bytes && readUint64(bytes, HINT_FIELDS.indexOf(field) * HINT_FIELD_BYTES);
 }
 
+function decodeCommitHint(bytes: Uint8Array | undefined): CommitHint | undefined {
+  if (bytes?.length !== HINT_FIELDS.length * HINT_FIELD_BYTES) return undefined;
+  const fields = HINT_FIELDS.map((name, at) => [name, readUint64(bytes, at * HINT_FIELD_BYTES)]);
+  return Object.fromEntries(fields);
+}
+
+/** Returns a hint's request ID, or 0. Unlike the other fields, it stays valid in a backup. */
+export function requestIdIn(bytes: Uint8Array | undefined, appliedIndex: number): number {
+  const hint = decodeCommitHint(bytes);
+  return hint?.appliedIndex === appliedIndex ? hint.requestId : 0;
+}
+
 /** Returns the hint of the last commit, or undefined if Quorate did not write that commit. */
 function readCommitHint({ view }: Db): CommitHint | undefined {
   const meta = view.bucket(Bucket.meta);
-  const bytes = meta?.get(MetaKey.commitHint);
-  if (bytes?.length !== HINT_FIELDS.length * HINT_FIELD_BYTES) return undefined;
-  const fields = HINT_FIELDS.map((name, at) => [name, readUint64(bytes, at * HINT_FIELD_BYTES)]);
-  const hint: CommitHint = Object.fromEntries(fields);
+  const hint = decodeCommitHint(meta?.get(MetaKey.commitHint));
   const storedIndex = readUint64(meta?.get(MetaKey.consistentIndex) ?? new Uint8Array(8));
-  return hint.txid === view.meta.txid && hint.appliedIndex === storedIndex ? hint : undefined;
+  return hint?.txid === view.meta.txid && hint.appliedIndex === storedIndex ? hint : undefined;
 }

@@ -408,7 +408,8 @@ export class Recovery {
     for (const directory of [snap, wal]) {
       for (const name of disk.list(directory)) {
         const isOld =
-          /\.(snap|snap\.db|corrupted|broken)$/.test(name) && parseSnapName(name)?.term !== term;
+          /\.(snap|snap\.db|corrupted(\.old)?|broken)$/.test(name) &&
+          parseSnapName(name)?.term !== term;
         if (isOld) disk.remove(`${directory}/${name}`);
       }
       disk.syncDirectory(directory);

@@ -202,13 +202,33 @@ test("a damaged WAL is not trimmed to fit another cluster's database", async () 
   assert.notEqual((await runRecover(cluster, 1).catch(() => undefined))?.report.verdict, "exact");
 });
 
-test("the db.corrupted of an earlier repair does not confirm a rebuild", async () => {
-  const cluster = TestCluster.started({ size: 1, options: SMALL });
-  const disk = cluster.diskOf(1);
-  replaceFile(disk, `${DATABASE}.corrupted`, writeTwice(cluster, "k", 15).get(DATABASE)!);
-  disk.remove(DATABASE);
-  assert.match((await runRecover(cluster, 1)).report.reasons.join(), /no current database/);
+test("the database that an earlier repair replaced does not confirm a rebuild", async () => {
+  const cluster = TestCluster.started({ size: 1 });
+  writeTwice(cluster, "k", 2);
+  replaceInDatabase(cluster, "<k/0>", "<k/1>");
+  assert.equal(await startupError(cluster), "");
+  cluster.stop(1);
+  cluster.diskOf(1).remove(DATABASE);
+  assert.match(await startupError(cluster), /no current database/);
 });
+
+for (const isDamaged of [false, true]) {
+  test(`a clone's database is recognized even with the same keys (damaged: ${isDamaged})`, async () => {
+    const cluster = TestCluster.started({ size: 1 });
+    const disk = cluster.diskOf(1);
+    const common = writeTwice(cluster, "k", 2);
+    const [clone] = [1, 2].map(() => {
+      writeImage(disk, common);
+      cluster.checks.beginHistory();
+      cluster.start(1);
+      assert.ok(cluster.awaitReady());
+      return writeTwice(cluster, "same", 2);
+    });
+    replaceFile(disk, DATABASE, clone!.get(DATABASE)!);
+    if (isDamaged) replaceInDatabase(cluster, "<k/0>", "<k/1>");
+    assert.notEqual((await runRecover(cluster, 1)).report.facts.history.status, "confirmed");
+  });
+}
 
 test("a db.corrupted beside an empty database does not confirm a rebuild", async () => {
   const cluster = TestCluster.started({ size: 1 });
@@ -221,7 +241,8 @@ test("a db.corrupted beside an empty database does not confirm a rebuild", async
 test("a newer db.corrupted reveals that the other files were set back", async () => {
   const cluster = TestCluster.started({ size: 1, options: SMALL });
   const early = writeTwice(cluster, "k", 2);
-  cluster.diskOf(1).rename(DATABASE, `${DATABASE}.corrupted`);
+  const withoutMetas = readFile(cluster.diskOf(1), DATABASE).fill(0, 0, 8192);
+  replaceFile(cluster.diskOf(1), `${DATABASE}.corrupted`, withoutMetas);
   writeImage(cluster.diskOf(1), early);
   replaceInDatabase(cluster, "<k/0>", "<k/1>");
   assert.match(await startupError(cluster), /db.corrupted has applied entry/);
@@ -373,7 +394,7 @@ for (const [size, isRunning] of [
     spoil(cluster, DATABASE, "k/5");
     if (!isRunning) cluster.launch(1);
     cluster.world.runFor(15_000);
-    assert.ok(cluster.diskOf(1).exists(`${DATABASE}.corrupted`));
+    assert.ok(cluster.diskOf(1).exists(`${DATABASE}.corrupted.old`));
     assert.equal(cluster.read(cluster.member(1), "k/5"), valueFor("k/5"));
   });
 }

@@ -84,7 +84,7 @@ export interface RecordStore {
    */
   holdBatch(): void;
   /** Records the applied log position and `LiveChecksums.sum` together with the entry's writes. */
-  setApplied(index: number, term: number, liveChecksum?: number): void;
+  setApplied(index: number, term: number, liveChecksum?: number, requestId?: number): void;
   setConfState(json: Uint8Array): void;
   readonly appliedIndex: number;
   readonly sizeBytes: number;

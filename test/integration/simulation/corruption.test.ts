@@ -56,12 +56,14 @@ function filledCluster(
 
 const diskOf = (cluster: TestCluster, node: number): SimDisk =>
   cluster.world.machine(BigInt(node)).disk;
+const wasQuarantined = (cluster: TestCluster, node: number): boolean =>
+  ["", ".old"].some((suffix) => diskOf(cluster, node).exists(`${DATABASE}.corrupted${suffix}`));
 const followerOf = (cluster: TestCluster): number =>
   cluster.numberOf(cluster.running.find((member) => member !== cluster.leader)!);
 
 function assertRepaired(cluster: TestCluster, node: number): void {
   const isRepaired = (): boolean =>
-    diskOf(cluster, node).exists(`${DATABASE}.corrupted`) &&
+    diskOf(cluster, node).exists(`${DATABASE}.corrupted.old`) &&
     !cluster.member(node).status.isQuarantined &&
     cluster.member(node).scrubber.lastCompletedMs > 0;
   assert.ok(cluster.until(isRepaired), "the member was not repaired");
@@ -148,7 +150,7 @@ test("a corrupted leader sends no snapshot, even before a scrub has found the co
   flipBitIn(diskOf(cluster, node), VALUE_TO_CORRUPT, 1001);
   cluster.start(lagging);
   assertRepaired(cluster, node);
-  assert.ok(!diskOf(cluster, lagging).exists(`${DATABASE}.corrupted`));
+  assert.ok(!wasQuarantined(cluster, lagging));
 });
 
 test("a follower rejects a snapshot that was corrupted after the leader had verified it", () => {
@@ -170,7 +172,7 @@ test("a follower rejects a snapshot that was corrupted after the leader had veri
   cluster.start(lagging);
   assertRepaired(cluster, node);
   assert.match(warnings.join("\n"), /checksum mismatch in keys and values/);
-  assert.ok(!diskOf(cluster, lagging).exists(`${DATABASE}.corrupted`));
+  assert.ok(!wasQuarantined(cluster, lagging));
 });
 
 const failToOpenSnapshot = (): Task<BackendSnapshot> =>
@@ -283,7 +285,7 @@ test("with --auto-repair=false, a corrupted member exits and leaves its database
   cluster.kill(node);
   flipBitIn(diskOf(cluster, node), "LEASE_ID", 7);
   assert.throws(() => cluster.start(node), /corrupted/);
-  assert.ok(!diskOf(cluster, node).exists(`${DATABASE}.corrupted`));
+  assert.ok(!wasQuarantined(cluster, node));
 });
 
 function removeSnapFiles(disk: SimDisk): void {
@@ -412,7 +414,7 @@ test("a restore with a revision bump causes no quarantine after a shutdown or a 
   cluster.start(2);
   cluster.world.runFor(30_000);
   assert.equal(new Set(cluster.running.map(({ mvcc }) => mvcc.checksums.sum)).size, 1);
-  for (const node of [1, 2, 3]) assert.ok(!diskOf(cluster, node).exists(`${DATABASE}.corrupted`));
+  for (const node of [1, 2, 3]) assert.ok(!wasQuarantined(cluster, node));
 });
 
 async function probe(member: Member, path: string): Promise<number> {

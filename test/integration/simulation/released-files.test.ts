@@ -76,7 +76,7 @@ test("a repaired member restarts although a prefetch outlasts the verification",
   const { disk } = cluster.world.machine(BigInt(at));
   flipBitIn(disk, "<value 50>", 1001);
   cluster.start(at);
-  assert.ok(cluster.until(() => disk.exists(`${DATABASE}.corrupted`) && disk.exists(DATABASE)));
+  assert.ok(cluster.until(() => disk.exists(`${DATABASE}.corrupted.old`) && disk.exists(DATABASE)));
   assert.ok(cluster.until(() => !cluster.member(at).status.isQuarantined));
   assertCatchesUp(cluster, at);
 });

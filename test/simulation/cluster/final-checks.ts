@@ -255,7 +255,7 @@ const EXPECTED_FILES: readonly RegExp[] = [
   ...LASTING_RECORDS.map(({ fileName }) => new RegExp(`^member/${fileName}(\\.tmp)?$`)),
   /^member\/quorate-events$/,
   /^member\.evicted-\d+\//,
-  /^member\/snap\/db(\.corrupted)?$/,
+  /^member\/snap\/db(\.corrupted\.old)?$/,
   /^member\/snap\/[0-9a-f]{16}-[0-9a-f]{16}\.snap(\.broken)?$/,
   /^member\/wal\/[0-9a-f]{16}-[0-9a-f]{16}\.wal(\.broken)?$/,
 ];

@@ -39,6 +39,7 @@ import { decodeLegacyRequest } from "../../../wire/legacy-request.ts";
 import { replayMembers, snapFileMembers } from "../../snapshots/logged-members.ts";
 import { findV2Keys } from "../../snapshots/v2-data.ts";
 import { skippingBadBlocks, unlessDamaged, withFile } from "./damaged-reads.ts";
+import { pageEvidence } from "./leaf-merge.ts";
 import { type PageScan, scanPages } from "./page-scan.ts";
 
 /**
@@ -71,10 +72,12 @@ export interface Inspection {
   readonly ids: { readonly memberId: bigint; readonly clusterId: bigint } | undefined;
   readonly wal: WalScan;
   readonly database: {
-    /** `db`, or `db.corrupted` if only that file has any data. */
+    /** `db`, or a file that was set aside if only that has any data. */
     readonly path: string;
     readonly exists: boolean;
     readonly isSetAside: boolean;
+    /** True if another database has been created since this one was set aside. */
+    readonly isLeftover: boolean;
     /** True if the WAL's newest snapshot is ahead of it. */
     readonly isOutdated: boolean;
     /** Those with a valid meta page, newest first. */
@@ -103,7 +106,7 @@ export interface Inspection {
   readonly v2Keys: readonly string[];
   /** Undefined if the database is usable. */
   readonly pages: PageScan | undefined;
-  /** The applied index of `db.corrupted`, or 0. */
+  /** The highest applied index in the other files that were set aside, or 0. */
   readonly setAsideIndex: number;
   readonly snapFile: ReturnType<typeof lastSnapFile>;
   /** A WAL in the default location, although --wal-dir names another. */
@@ -146,8 +149,11 @@ export function* inspect(
   const paths = memberPaths(options);
   const unreadable = new Map<string, Set<number>>();
   const disk = skippingBadBlocks(realDisk, unreadable);
-  const isSetAside = disk.exists(paths.corrupted) && isBlank(disk, paths.database);
-  const path = file ?? (isSetAside ? paths.corrupted : paths.database);
+  const setAside = [paths.corrupted, paths.replaced].filter((one) => disk.exists(one));
+  const isSetAside = setAside.length > 0 && isBlank(disk, paths.database);
+  const standIn = setAside.find((one) => !isBlank(disk, one)) ?? paths.corrupted;
+  const path = file ?? (isSetAside ? standIn : paths.database);
+  const isLeftover = isSetAside && (path === paths.replaced || disk.exists(paths.database));
   const database = yield* inspectDatabase(disk, path, unreadable);
   const [newest] = database.commits;
   const appliedIndex = lastAppliedIndex(database.commits);
@@ -176,11 +182,16 @@ export function* inspect(
   const isMigrated = database.commits.some((one) => one.hasChecksums && one.appliedIndex);
   const readDump = () =>
     names.length > 0 ? readV2Dump(disk, paths.snap, snapshot.index) : undefined;
+  let setAsideIndex = 0;
+  for (const other of setAside.filter((one) => one !== path)) {
+    const { index } = pageEvidence(yield* scanPages(other, { disk, wal, isWellFormed: false }));
+    setAsideIndex = Math.max(setAsideIndex, index);
+  }
   return {
     disk,
     ids,
     wal,
-    database: { ...database, isSetAside, isOutdated },
+    database: { ...database, isSetAside, isLeftover, isOutdated },
     entries,
     v2Keys: isMigrated ? [] : findV2Keys(unlessDamaged(readDump), entries),
     options,
@@ -199,7 +210,7 @@ export function* inspect(
       verified && !isSetAside
         ? undefined
         : yield* scanPages(path, { disk, wal, isWellFormed: false }),
-    setAsideIndex: lastAppliedIndex(readCommits(disk, paths.corrupted)),
+    setAsideIndex,
     snapFile: lastSnapFile(disk, options),
     otherWal: hasOtherLog(disk, options)
       ? yield* scanWal(disk, `${paths.member}/wal`, {})

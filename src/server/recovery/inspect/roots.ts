@@ -19,6 +19,7 @@ import {
   readUint64,
   uint64Bytes,
 } from "../../../storage/schema.ts";
+import { requestIdIn } from "../../../storage/store.ts";
 import { decodeUser } from "../../../wire/generated/messages/auth.ts";
 import { decodeLease } from "../../../wire/generated/messages/lease.ts";
 import { decodeAlarmMember } from "../../../wire/generated/messages/rpc-maintenance.ts";
@@ -40,6 +41,8 @@ export interface Root {
   readonly term: number;
   readonly compactRevision: number;
   readonly isCompacting: boolean;
+  /** See `Backend.requestId`. */
+  readonly requestId: number;
   /** Counts the changes to users and roles, or is 0 if it is unreadable. */
   readonly authRevision: number;
   /** True if Quorate wrote it. Otherwise any stored checksums are left over from earlier. */
@@ -129,6 +132,7 @@ export function readRoot(pages: Pages, page: Page): Root {
     term: version && latin1(version).startsWith("3.4") ? 0 : numberAt(MetaKey.term),
     compactRevision,
     isCompacting: compactRevision > finishedRevision,
+    requestId: unlessDamaged(() => requestIdIn(valueIn(meta, MetaKey.commitHint), index)) ?? 0,
     authRevision: numberAt(AuthKey.revision, readBucket({ pages, buckets }, Bucket.auth)),
     hasChecksums:
       index === numberAt(MetaKey.quorateIndex) && valueIn(meta, MetaKey.checksums) !== undefined,

@@ -174,6 +174,8 @@ function findHole({ wal, options }: Inspection): Damage | undefined {
 function findUnusableDatabase(inspection: Inspection): Damage | undefined {
   const { path, commits, corruption, exists, isSetAside, isOutdated } = inspection.database;
   const paths = memberPaths(inspection.options);
+  if (inspection.database.isLeftover)
+    return { path: paths.database, problem: `the database ${paths.database} is missing or empty` };
   if (corruption !== undefined) {
     const etcdText = /\bpage \d/.test(corruption) ? " (failed to get all reachable pages)" : "";
     return { path, problem: `the database ${path} is corrupted: ${corruption}${etcdText}` };

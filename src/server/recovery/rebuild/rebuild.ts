@@ -12,7 +12,6 @@ import type { Steps } from "../../../base/job.ts";
 import { removeQuietly } from "../../../io/io.ts";
 import { attempt, isProgrammingError, runInSlices, type Task } from "../../../io/task.ts";
 import { ROOT } from "../../../state/auth/auth-store.ts";
-import { memberPaths } from "../../../storage/data-dir.ts";
 import { checkDiskSpace, DiskSpaceError, WAL_RESERVE_BYTES } from "../../../storage/disk-space.ts";
 import { reachFrom, termAt } from "../../../storage/wal/scan.ts";
 import { type Commit, type Inspection, readCommits, verifyCommit } from "../inspect/inspection.ts";
@@ -156,16 +155,13 @@ class Rebuild {
     const { commits, corruption } = database;
     const isReadable = commits[0] ? commits.length === 2 && commits[0].hasRoot : !corruption;
     const hasLastCommit = isReadable && scan.maxIndex <= wal.lastIndex;
-    // A quarantine leaves no `db`, so a file beside an empty one is from an earlier repair.
-    const isLeftover =
-      database.isSetAside && inspection.disk.exists(memberPaths(inspection.options).database);
     const end = weakest(
       contradictedIf(loss, loss?.problem ?? ""),
       draft.facts.end,
       contradictedIf(draft.index > wal.lastIndex, `the WAL lacks entry ${draft.index}`),
       unknownIf(ahead, `${ahead?.name} is ahead of the WAL, so consider restoring it instead`),
       unknownIf(
-        (database.isOutdated || isLeftover) && !inspection.received,
+        (database.isOutdated || database.isLeftover) && !inspection.received,
         "no current database confirms the WAL's end",
       ),
       unknownIf(!hasLastCommit, "the database's last commit is unreadable, so it may be ahead"),
@@ -300,7 +296,8 @@ class Rebuild {
       // One flipped bit would look like this, and would let every denied request through.
       if (isByEtcd && !authStore.isEnabled && authStore.isRoot(ROOT))
         throw new Error("no checksum confirms that authentication was disabled");
-      const tie = yield* runInSlices(clock, compareWithLog(inspection, state, backend, index));
+      const position = { index, requestId: backend.requestId };
+      const tie = yield* runInSlices(clock, compareWithLog(inspection, state, backend, position));
       // A member that has been running on its database has no better one.
       if (tie === "differs" && !(mode === "intact" && isOwn)) throw new Error(OTHER_HISTORY);
       const target = { path, backend, state, lastIndex, witness, base: commit };
@@ -312,7 +309,7 @@ class Rebuild {
     });
     const { comparison, rules } = replayed;
     const isMatch = comparison === "match";
-    if (!isOwn && !isMatch && !(tie === "agrees" && termAt(wal, index)))
+    if (!isOwn && !isMatch && tie !== "proven" && !(tie === "agrees" && termAt(wal, index)))
       throw new Error("nothing shows that the WAL continues it");
     const isProven = isOwn && rules === CONFIRMED;
     if (
@@ -334,10 +331,10 @@ class Rebuild {
     const hasPast = root?.index || otherWal || records.timeline || wal.snapshots.at(-1)?.index;
     const isAlone = commit ? commit === database.commits[0] && wal.holes.length === 0 : !hasPast;
     const isOnlyState = isOwn && this.#donors.size === 0 && (isAlone || !usesPages);
-    // A file cannot vouch for its own previous commit.
+    // A checksum ties a base only to the old file, and both may be a clone's.
     const isTied =
-      (isMatch && commit?.path !== database.path) ||
-      (isOnlyState && (tie === "agrees" || tie === "unknown"));
+      (isMatch && (!commit || tie === "proven")) ||
+      (isOnlyState && tie !== "doubtful" && tie !== "differs");
     return {
       ...replayed,
       doubts: new Doubts(),
@@ -351,7 +348,7 @@ class Rebuild {
         access: CONFIRMED,
         rules,
         integrity: unknownIf(isByEtcd, `etcd wrote ${name} without checksums`),
-        history: unknownIf(!isTied, `no checksum ties ${name} and the WAL to the other files`),
+        history: unknownIf(!isTied, `nothing ties ${name} and the WAL to the other files`),
         continuity: contradictedIf(
           replayed.index < this.#options.lastIndex,
           `the WAL lacks entry ${replayed.index + 1}`,

@@ -144,7 +144,8 @@ function* compare(
   };
   const stored = verifiedRecordsChecksum(witness);
   const hasSameUsers = AUTH_BUCKETS.every(isEqual);
-  if (hasSameUsers && [Bucket.lease, Bucket.alarm, Bucket.members].every(isEqual)) {
+  const isSameLog = witness.requestId === backend.requestId || witness.requestId === 0;
+  if (isSameLog && hasSameUsers && [Bucket.lease, Bucket.alarm, Bucket.members].every(isEqual)) {
     const sums = withFile(disk, path, (file) =>
       storedChecksums(View.open(file, readValidMetas(file)[0]!)),
     );
@@ -160,25 +161,30 @@ function* compare(
 /**
  * Compares a state with the entries that should have led to it.
  *
+ *   proven     it has the ID of their last request
  *   agrees     most keys that they put have such a value, which says nothing about older keys
  *   doubtful   most do not, or only a hole in the WAL could explain a missing put
- *   differs    it lacks a put that cannot have failed, or the authentication that they used
+ *   differs    it has another ID, or lacks a certain put or the authentication that they used
  *   unknown    they put nothing
  */
 export function* compareWithLog(
   { disk, wal }: Inspection,
   state: State,
   backend: Backend,
-  index: number,
-): Steps<"agrees" | "doubtful" | "differs" | "unknown"> {
+  { index, requestId }: Pick<Root, "index" | "requestId">,
+): Steps<"proven" | "agrees" | "doubtful" | "differs" | "unknown"> {
   /** By key, the put that the state lacks. */
   const missing = new Map<string, number>();
   const [shared, unshared] = [new Set<string>(), new Set<string>()];
   const { isEnabled, revision } = state.authStore;
+  let last: { id: number; index: number } | undefined;
   for (const entry of readEntries(disk, wal, { after: index - COMPARED_ENTRIES, last: index })) {
     yield 5 + (entry.data.length >> 10);
     const request = requestOf(entry);
+    if (decodeLegacyRequest(entry.data)) last = undefined;
     if (request === undefined) continue;
+    const id = Number(BigInt.asUintN(48, request.id || (request.header?.id ?? 0n)));
+    if (id !== 0) last = { id, index: entry.index };
     if (!isEnabled && (request.header?.authRevision ?? 0) > revision) return "differs";
     if (request.alarm || isAuthChange(entry)) missing.clear();
     for (const write of possibleWrites(request)) {
@@ -202,8 +208,11 @@ export function* compareWithLog(
     }
   }
   // A hole may hide a later write, and a later leader may have written over the last entries.
-  const isCertain = [...missing.values()].some((at) => reachFrom(wal, at) >= index);
-  if (isCertain && backend.term <= (termAt(wal, index) ?? 0)) return "differs";
+  const isCertain = (at: number): boolean =>
+    reachFrom(wal, at) >= index && backend.term <= (termAt(wal, index) ?? 0);
+  if ([...missing.values()].some(isCertain)) return "differs";
+  if (last?.id === requestId) return "proven";
+  if (last && requestId !== 0 && isCertain(last.index)) return "differs";
   if (shared.size + unshared.size === 0) return "unknown";
   return shared.size > unshared.size && missing.size === 0 ? "agrees" : "doubtful";
 }

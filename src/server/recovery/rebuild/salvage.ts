@@ -135,10 +135,11 @@ function* fill(
       evidence.lastAnchorIndex <= index &&
       copied.lastRevision <= (treeRevision ?? 0));
   backend.resetApplied(index, root?.term ?? 0);
-  const tie = yield* runInSlices(clock, compareWithLog(sources, state, backend, index));
+  const position = { index, requestId: isMatch ? root!.requestId : 0 };
+  const tie = yield* runInSlices(clock, compareWithLog(sources, state, backend, position));
+  const agrees = tie === "proven" || tie === "agrees";
   // An intact file that shares no record with the WAL was probably put there by an operator.
-  const isUnrelated =
-    isWellFormed && copied.count > 0 && evidence.lastAnchorIndex === 0 && tie !== "agrees";
+  const isUnrelated = isWellFormed && copied.count > 0 && evidence.lastAnchorIndex === 0 && !agrees;
   if (
     tie === "differs"
       ? isMatch || (isUnrelated && wal.mayBeRestored)
@@ -147,7 +148,7 @@ function* fill(
     throw otherHistoryError(sources);
 
   const fitsLog =
-    (isAligned ? tie === "agrees" : evidence.lastAnchorIndex > 0) ||
+    (isAligned ? agrees : evidence.lastAnchorIndex > 0) ||
     (tie === "unknown" && !wal.mayBeRestored && root?.term === termAt(wal, index));
   const mayBePlaced = isWellFormed && database.isOutdated;
   const isTied = index === 0 || wal.runs.length === 0 || (fitsLog && !mayBePlaced);
