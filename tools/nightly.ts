@@ -124,7 +124,8 @@ const JOBS: readonly Job[] = [
   { name: "auto-join", command: `${E2E} auto-join` },
   { name: "mixed-soak", command: `${E2E} mixed-soak 5 && ${E2E} mixed-soak 5 1 3.5.1` },
   { name: "outages", command: `${E2E} outages 10` },
-  { name: "churn", command: `${E2E} churn` },
+  // Release binaries cannot write heap snapshots.
+  { name: "churn", command: `env -u QUORATE_PROGRAMS ${WITH_EMBEDDED_NODE} ${E2E} churn` },
   { name: "corruption", command: `${E2E} corruption 20` },
   { name: "power-cuts", command: `${E2E} power-cuts` },
   { name: "continuous-backup", command: `${E2E} continuous-backup`, needs: { age: "age" } },
