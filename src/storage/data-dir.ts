@@ -63,12 +63,12 @@ export class DataDir {
   readonly snapDirectory: string;
   readonly databasePath: string;
   readonly corruptedPath: string;
+  readonly replacedPath: string;
   readonly walDirectory: string;
   /** True when this member has run before. */
   readonly hasWal: boolean;
   /** True if the database file existed when the directory was opened. */
   readonly hadDatabase: boolean;
-  readonly #replacedPath: string;
   readonly #disk: Disk;
   readonly #log: Logger;
 
@@ -97,7 +97,7 @@ export class DataDir {
     this.snapDirectory = snap;
     this.databasePath = database;
     this.corruptedPath = corrupted;
-    this.#replacedPath = replaced;
+    this.replacedPath = replaced;
     this.walDirectory = wal;
     this.hasWal = hasWal(disk, wal);
     this.hadDatabase = disk.exists(database);
@@ -119,7 +119,7 @@ export class DataDir {
     const disk = this.#disk;
     if (disk.exists(this.databasePath)) {
       disk.rename(this.databasePath, this.corruptedPath);
-      disk.remove(this.#replacedPath);
+      disk.remove(this.replacedPath);
     }
     // An empty file stands in for a missing database, because the name marks the quarantine.
     if (!disk.exists(this.corruptedPath)) disk.open(this.corruptedPath, { mode: "create" }).close();
@@ -129,7 +129,7 @@ export class DataDir {
   /** Call before a database serves, so that its predecessor cannot pass for it if it is lost. */
   retireCorruptedDatabase(): void {
     if (!this.#disk.exists(this.corruptedPath)) return;
-    this.#disk.rename(this.corruptedPath, this.#replacedPath);
+    this.#disk.rename(this.corruptedPath, this.replacedPath);
     this.#disk.syncDirectory(this.snapDirectory);
   }
 

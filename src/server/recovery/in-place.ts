@@ -87,7 +87,8 @@ export function* rebuildInPlace(
   };
   // Without its record, a continuous backup cannot be identified, so it counts as unchecked.
   const timeline = inspection.records.timeline ?? (options.backup?.isContinuous ? "" : undefined);
-  const facts = { ...inspection, records: { ...inspection.records, timeline } };
+  const lastBackup = inspection.records.lastBackup ?? (options.backup && "");
+  const facts = { ...inspection, records: { ...inspection.records, timeline, lastBackup } };
   try {
     const rebuilt = yield* rebuildExactly({ ...deps, settings, onProgress }, facts, lastIndex);
     dataDir.records.write(Records.rebuilds, [

@@ -210,6 +210,47 @@ test("the database that an earlier repair replaced does not confirm a rebuild", 
   cluster.stop(1);
   cluster.diskOf(1).remove(DATABASE);
   assert.match(await startupError(cluster), /no current database/);
+  cluster.diskOf(1).remove("/data/member/wal");
+  assert.match(await startupError(cluster), /no write-ahead log/);
+});
+
+test("a later periodic backup reveals that the directory was set back", async () => {
+  const backup = {
+    directory: "s3://bucket",
+    intervalMs: 30_000,
+    keepCount: 0,
+    isContinuous: false,
+  };
+  const cluster = new TestCluster({ size: 1, archive: true, options: { backup } });
+  cluster.start(1);
+  assert.ok(cluster.awaitReady());
+  const { files } = cluster.archive.bucket;
+  const [early] = ["k", "later"].map((prefix) => {
+    write(cluster, prefix, 2);
+    const { size } = files;
+    cluster.world.runFor(70_000);
+    assert.ok(files.size > size);
+    return imageOf(cluster.diskOf(1));
+  });
+  cluster.stop(1);
+  writeImage(cluster.diskOf(1), early!);
+  cluster.diskOf(1).remove("/data/member/quorate-last-backup");
+  replaceInDatabase(cluster, "<k/0>", "<k/1>");
+  assert.match(await startupError(cluster), /the backup \S+ may be ahead/);
+});
+
+test("an outdated --wal-dir is recognized by the WAL in the data directory", async () => {
+  const cluster = TestCluster.started({ size: 1, options: { walDir: "/wal" } });
+  const disk = cluster.diskOf(1);
+  write(cluster, "k", 2);
+  const name = disk.list("/wal").find((one) => one.endsWith(".wal"))!;
+  const early = readFile(disk, `/wal/${name}`).slice();
+  write(cluster, "later", 1);
+  cluster.kill(1);
+  disk.makeDirectory("/data/member/wal");
+  disk.rename(`/wal/${name}`, `/data/member/wal/${name}`);
+  replaceFile(disk, `/wal/${name}`, early);
+  assert.match((await runRecover(cluster, 1)).report.reasons.join(), /WAL with later entries/);
 });
 
 for (const isDamaged of [false, true]) {
@@ -245,7 +286,7 @@ test("a newer db.corrupted reveals that the other files were set back", async ()
   replaceFile(cluster.diskOf(1), `${DATABASE}.corrupted`, withoutMetas);
   writeImage(cluster.diskOf(1), early);
   replaceInDatabase(cluster, "<k/0>", "<k/1>");
-  assert.match(await startupError(cluster), /db.corrupted has applied entry/);
+  assert.match(await startupError(cluster), /db.corrupted may be ahead/);
 });
 
 test("a lost meta page may have described a later commit", async () => {

@@ -39,7 +39,6 @@ import { decodeLegacyRequest } from "../../../wire/legacy-request.ts";
 import { replayMembers, snapFileMembers } from "../../snapshots/logged-members.ts";
 import { findV2Keys } from "../../snapshots/v2-data.ts";
 import { skippingBadBlocks, unlessDamaged, withFile } from "./damaged-reads.ts";
-import { pageEvidence } from "./leaf-merge.ts";
 import { type PageScan, scanPages } from "./page-scan.ts";
 
 /**
@@ -106,8 +105,8 @@ export interface Inspection {
   readonly v2Keys: readonly string[];
   /** Undefined if the database is usable. */
   readonly pages: PageScan | undefined;
-  /** The highest applied index in the other files that were set aside, or 0. */
-  readonly setAsideIndex: number;
+  /** The other databases that were set aside and have data. */
+  readonly setAsidePaths: readonly string[];
   readonly snapFile: ReturnType<typeof lastSnapFile>;
   /** A WAL in the default location, although --wal-dir names another. */
   readonly otherWal: WalScan | undefined;
@@ -151,8 +150,8 @@ export function* inspect(
   const disk = skippingBadBlocks(realDisk, unreadable);
   const setAside = [paths.corrupted, paths.replaced].filter((one) => disk.exists(one));
   const isSetAside = setAside.length > 0 && isBlank(disk, paths.database);
-  const standIn = setAside.find((one) => !isBlank(disk, one)) ?? paths.corrupted;
-  const path = file ?? (isSetAside ? standIn : paths.database);
+  const withData = setAside.filter((one) => !isBlank(disk, one));
+  const path = file ?? (isSetAside ? (withData[0] ?? paths.corrupted) : paths.database);
   const isLeftover = isSetAside && (path === paths.replaced || disk.exists(paths.database));
   const database = yield* inspectDatabase(disk, path, unreadable);
   const [newest] = database.commits;
@@ -182,11 +181,6 @@ export function* inspect(
   const isMigrated = database.commits.some((one) => one.hasChecksums && one.appliedIndex);
   const readDump = () =>
     names.length > 0 ? readV2Dump(disk, paths.snap, snapshot.index) : undefined;
-  let setAsideIndex = 0;
-  for (const other of setAside.filter((one) => one !== path)) {
-    const { index } = pageEvidence(yield* scanPages(other, { disk, wal, isWellFormed: false }));
-    setAsideIndex = Math.max(setAsideIndex, index);
-  }
   return {
     disk,
     ids,
@@ -210,7 +204,7 @@ export function* inspect(
       verified && !isSetAside
         ? undefined
         : yield* scanPages(path, { disk, wal, isWellFormed: false }),
-    setAsideIndex,
+    setAsidePaths: withData.filter((one) => one !== path),
     snapFile: lastSnapFile(disk, options),
     otherWal: hasOtherLog(disk, options)
       ? yield* scanWal(disk, `${paths.member}/wal`, {})

@@ -118,7 +118,7 @@ export function findLoss(inspection: Inspection): Damage | undefined {
   // A usable database is a better witness than the rest, which may be left over from another log.
   if (pages === undefined && appliedIndex > 0) return undefined;
   const { index, term: pageTerm, revision } = pageEvidence(pages);
-  const { snapFile, dropped, setAsideIndex } = inspection;
+  const { snapFile, dropped } = inspection;
   const witness = [
     index > wal.lastIndex && `a page of ${database.path} has applied entry ${index}`,
     pageTerm > (termAt(wal, index) ?? pageTerm) &&
@@ -128,7 +128,6 @@ export function findLoss(inspection: Inspection): Damage | undefined {
     pages &&
       records.stampIndex > wal.lastIndex &&
       `a local record was written at entry ${records.stampIndex}`,
-    setAsideIndex > wal.lastIndex && `db.corrupted has applied entry ${setAsideIndex}`,
     dropped.index > wal.lastIndex && `a *.wal.broken file has entry ${dropped.index}`,
   ].find(Boolean);
   return witness ? { path, problem: `${witness}, but ${ends}` } : undefined;
@@ -137,6 +136,7 @@ export function findLoss(inspection: Inspection): Damage | undefined {
 /** Names a file that seems to have been written beside another WAL. */
 export function findStrayFile({ wal, otherWal, snapFile, records }: Inspection): string | false {
   if (otherWal?.mayBeRestored) return "a second WAL, which a restore without --wal-dir has left";
+  if (otherWal && otherWal.lastIndex > wal.lastIndex) return "a second WAL with later entries";
   if (records.hasForeign || (records.restored && !wal.mayBeRestored && reachFrom(wal, 0) > 0))
     return "the local records of another history";
   // The WAL records each .snap file, unless a crash has intervened. Only a restore's has term 1.

@@ -22,7 +22,7 @@ export type Facts = {
   readonly continuity: Fact;
   /** The WAL ends with a complete write, and no other file is ahead of it. */
   readonly end: Fact;
-  /** The continuous backup, if there is one, has no entry that the WAL has lost. */
+  /** The backups, if there are any, have no entry that the WAL has lost. */
   readonly backup: Fact;
 };
 

@@ -16,7 +16,7 @@ import { ENCRYPTED_SUFFIX } from "../../backup/backup-store.ts";
 import { recoverToIndex } from "../../backup/recovery.ts";
 import { type ReplayDeps, Replayer } from "../../backup/replayer.ts";
 import type { Inspection } from "../inspect/inspection.ts";
-import { CONFIRMED, contradictedIf, type Fact, unknownIf } from "../judge/verdict.ts";
+import { CONFIRMED, contradictedIf, type Fact, unknownIf, weakest } from "../judge/verdict.ts";
 import type { RebuildDeps } from "./scratch.ts";
 
 /**
@@ -27,31 +27,36 @@ const BACKUP_STALL_MS = 300_000;
 const LISTING_TIMEOUT_MS = 20_000;
 const NO_BACKUP = "the destination has no backup of this history";
 
-/** Compares the WAL's end with the entries that this member has archived. */
+/** Compares the WAL's end with what this member has backed up. */
 export function* checkArchive(deps: RebuildDeps, inspection: Inspection): Task<Fact> {
   const { records, ids, wal } = inspection;
-  const { timeline, lastBackup = "" } = records;
-  if (timeline === undefined && lastBackup === "") return CONFIRMED;
+  const { timeline, lastBackup } = records;
+  if (timeline === undefined && lastBackup === undefined) return CONFIRMED;
   const listed = yield* attempt(
     withBackups(deps, inspection, LISTING_TIMEOUT_MS, ({ source }) => readCatalog(source)),
   );
-  const own =
-    listed instanceof Error
-      ? undefined
-      : listed.find(({ id, backups }) =>
-          timeline ? id === timeline : backups.some(({ name }) => name === basename(lastBackup)),
-        );
-  if (own === undefined) {
-    const why = listed instanceof Error ? listed.message : NO_BACKUP;
-    return unknownIf(timeline !== undefined, `the continuous backup could not be checked (${why})`);
-  }
+  const unchecked = (why: string): Fact =>
+    unknownIf(true, `the backup could not be checked (${why})`);
+  if (listed instanceof Error) return unchecked(listed.message);
+  const lastName = basename(lastBackup ?? "");
+  const current = listed.find(({ id, backups }) =>
+    timeline ? id === timeline : backups.some(({ name }) => name === lastName),
+  );
+  if (!current && (timeline !== undefined || lastName !== "")) return unchecked(NO_BACKUP);
   const isOwn = ({ memberId }: { memberId: string }): boolean =>
     memberId === ids?.memberId.toString(16);
-  const ends = own.runs.filter(isOwn).map(({ toIndex }) => toIndex);
-  const index = maxOf(ends, own.backups.findLast(isOwn)?.index ?? 0);
-  return contradictedIf(
-    index > wal.lastIndex,
-    `the WAL has lost entry ${index}, which is in the continuous backup`,
+  const ends = current?.runs.filter(isOwn).map(({ toIndex }) => toIndex) ?? [];
+  const index = maxOf(ends, current?.backups.findLast(isOwn)?.index ?? 0);
+  // Other backups have no index in this log, but a member's file names sort by time.
+  const later = listed
+    .flatMap((one) => one.backups.filter(({ base }) => !base || one !== current))
+    .find((backup) => isOwn(backup) && backup.name > lastName);
+  return weakest(
+    contradictedIf(
+      index > wal.lastIndex,
+      `the WAL has lost entry ${index}, which is in the continuous backup`,
+    ),
+    unknownIf(later, `the backup ${later?.name} may be ahead of the WAL`),
   );
 }
 

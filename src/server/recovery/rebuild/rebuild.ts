@@ -18,7 +18,14 @@ import { type Commit, type Inspection, readCommits, verifyCommit } from "../insp
 import { pageEvidence } from "../inspect/leaf-merge.ts";
 import { type Leaf, type PageScan, scanPages } from "../inspect/page-scan.ts";
 import { findLoss, findStrayFile, isForeign, isRejected } from "../judge/plan.ts";
-import { CONFIRMED, contradictedIf, type Facts, unknownIf, weakest } from "../judge/verdict.ts";
+import {
+  CONFIRMED,
+  contradictedIf,
+  type Fact,
+  type Facts,
+  unknownIf,
+  weakest,
+} from "../judge/verdict.ts";
 import { Doubts } from "./doubts.ts";
 import { checkArchive, fetchOwnBackup } from "./own-backup.ts";
 import { compareWithLog, compareWithPages, replay } from "./replay.ts";
@@ -152,9 +159,8 @@ class Rebuild {
     // The segment that a recovery has just written has no predecessor and no spare room.
     const isNew = mode === "intact" && wal.snapshots.at(-1)?.index === wal.lastIndex;
     const ahead = [...this.#donors.values()].find(({ index }) => index > draft.index);
-    const { commits, corruption } = database;
-    const isReadable = commits[0] ? commits.length === 2 && commits[0].hasRoot : !corruption;
-    const hasLastCommit = isReadable && scan.maxIndex <= wal.lastIndex;
+    const isBlank = database.commits.length === 0 && !database.corruption;
+    const hasLastCommit = isBlank || this.#isCoveredByLog(database.commits, scan);
     const end = weakest(
       contradictedIf(loss, loss?.problem ?? ""),
       draft.facts.end,
@@ -164,6 +170,7 @@ class Rebuild {
         (database.isOutdated || database.isLeftover) && !inspection.received,
         "no current database confirms the WAL's end",
       ),
+      yield* this.#checkSetAside(),
       unknownIf(!hasLastCommit, "the database's last commit is unreadable, so it may be ahead"),
       contradictedIf(
         isBehindPages(draft),
@@ -197,7 +204,28 @@ class Rebuild {
     };
   }
 
-  /** Tries the bases in the order of how far a replay gets. Backups are fetched only if needed. */
+  /** Reports whether a database file provably ends no later than the WAL. */
+  #isCoveredByLog(commits: readonly Commit[], { maxIndex }: PageScan): boolean {
+    return (
+      commits.length === 2 && commits[0]!.hasRoot && maxIndex <= this.#inspection.wal.lastIndex
+    );
+  }
+
+  *#checkSetAside(): Task<Fact> {
+    const { disk, setAsidePaths } = this.#inspection;
+    for (const path of setAsidePaths) {
+      const scan = yield* attempt(this.#scan(path, /* isWellFormed */ false));
+      if (isProgrammingError(scan as unknown)) throw scan;
+      if (scan instanceof Error || !this.#isCoveredByLog(readCommits(disk, path), scan))
+        return { status: "unknown", reason: `${path} may be ahead of the WAL` };
+    }
+    return CONFIRMED;
+  }
+
+  /**
+   * Tries the bases in the order of how far a replay gets. An empty store precedes a backup,
+   * because its replay verifies the whole WAL. Backups are fetched only if they may be needed.
+   */
   *#replayBestBase(scan: PageScan, isEndLost: boolean): Task<Draft | undefined> {
     const { wal, records } = this.#inspection;
     const { mode, lastIndex, snapshotPath } = this.#options;
@@ -217,9 +245,7 @@ class Rebuild {
     }
     bases.sort(
       (a, b) =>
-        reachFrom(wal, b.index) - reachFrom(wal, a.index) ||
-        Number(b.isOwn) - Number(a.isOwn) ||
-        b.index - a.index,
+        reachFrom(wal, b.index) - reachFrom(wal, a.index) || Number(b.isOwn) - Number(a.isOwn),
     );
     for (const base of bases) {
       const draft = yield* this.#unlessUnusable(base.name, this.#replayOn(base, scan));
@@ -331,9 +357,11 @@ class Rebuild {
     const hasPast = root?.index || otherWal || records.timeline || wal.snapshots.at(-1)?.index;
     const isAlone = commit ? commit === database.commits[0] && wal.holes.length === 0 : !hasPast;
     const isOnlyState = isOwn && this.#donors.size === 0 && (isAlone || !usesPages);
-    // A checksum ties a base only to the old file, and both may be a clone's.
+    // A checksum ties a base only to the old file, and both may be a clone's. Nor can a file vouch
+    // for its own previous commit.
+    const isOfLog = !commit || (tie === "proven" && commit.path !== database.path);
     const isTied =
-      (isMatch && (!commit || tie === "proven")) ||
+      (isMatch && isOfLog && !this.#donors.has(path + REJECTED)) ||
       (isOnlyState && tie !== "doubtful" && tie !== "differs");
     return {
       ...replayed,
