@@ -239,6 +239,17 @@ test("a later periodic backup reveals that the directory was set back", async ()
   assert.match(await startupError(cluster), /the backup \S+ may be ahead/);
 });
 
+test("a snapshot is accepted if nothing is left to compare it with", async () => {
+  const cluster = TestCluster.started({ size: 1 });
+  const disk = cluster.diskOf(1);
+  writeTwice(cluster, "k", 2);
+  disk.rename(DATABASE, "/snapshot.db");
+  for (const path of segmentsOf(imageOf(disk))) replaceFile(disk, path, new Uint8Array(0));
+  const snapshot = disk.open("/snapshot.db", { mode: "read" });
+  const { report } = await runRecover(cluster, 1, { snapshot });
+  assert.deepEqual([report.verdict, report.keyCounts.get("k/")], ["inexact", 4]);
+});
+
 test("an outdated --wal-dir is recognized by the WAL in the data directory", async () => {
   const cluster = TestCluster.started({ size: 1, options: { walDir: "/wal" } });
   const disk = cluster.diskOf(1);

@@ -33,6 +33,8 @@ import { type Draft, salvage } from "./salvage.ts";
 import { copyFile, loadOffline, type RebuildDeps, withBackend } from "./scratch.ts";
 
 const OTHER_HISTORY = "it is not from the same history as the WAL";
+const NO_DATA =
+  'there is no data left, or the member has never caught up with its cluster; use another member, or see "etcdctl runbook restore"';
 /** The suffixes of the other scratch files. */
 const [BACKUP, BASE, REJECTED] = ["-backup", "-base", "-rejected"];
 
@@ -112,6 +114,10 @@ function withState(scan: PageScan, intact: PageScan): PageScan {
   const [newer, older] = later.length > 0 ? [scan, intact] : [intact, scan];
   const free = older.leaves.map((leaf): Leaf => ({ ...leaf, standing: "free" }));
   return { ...newer, roots: [...later, root], leaves: [...newer.leaves, ...free] };
+}
+
+function hasNoData({ wal }: Inspection, { roots, leaves }: PageScan): boolean {
+  return wal.runs.length === 0 && !roots[0]?.index && leaves.every(({ page }) => !page);
 }
 
 class Rebuild {
@@ -335,7 +341,8 @@ class Rebuild {
     });
     const { comparison, rules } = replayed;
     const isMatch = comparison === "match";
-    if (!isOwn && !isMatch && tie !== "proven" && !(tie === "agrees" && termAt(wal, index)))
+    const fitsLog = tie === "proven" || (tie === "agrees" && termAt(wal, index));
+    if (!isOwn && !isMatch && !fitsLog && !hasNoData(inspection, scan))
       throw new Error("nothing shows that the WAL continues it");
     const isProven = isOwn && rules === CONFIRMED;
     if (
@@ -399,6 +406,7 @@ class Rebuild {
       deps.disk.rename(path, path + BASE);
       merged = withState(scan, yield* this.#scanCopy(path + BASE));
     }
+    if (hasNoData(inspection, merged)) throw new Error([NO_DATA, ...this.#failures].join("; "));
     for (const [donor, { name, isOwn }] of this.#donors) {
       // A record that both have shows that they share their history up to its revision.
       const { sharedRevision, keys, hasForked } = yield* withBackend(deps, donor, (backend) =>

@@ -54,7 +54,7 @@ export function otherHistoryError({ database }: Inspection): Error {
   );
 }
 
-/** @throws Error if nothing is left, or after an I/O error */
+/** @throws Error if the sources have different histories, or after an I/O error */
 export function* salvage(
   deps: RebuildDeps,
   sources: Inspection,
@@ -63,15 +63,6 @@ export function* salvage(
   const { disk, clock, onProgress } = deps;
   const { path, lastIndex, scan: own } = options;
   const [root] = own.roots;
-  if (
-    sources.wal.runs.length === 0 &&
-    !root?.index &&
-    own.leaves.every(({ page }) => page === undefined)
-  ) {
-    throw new Error(
-      'there is no data left, or the member has never caught up with its cluster; use another member, or see "etcdctl runbook restore"',
-    );
-  }
   const evidence = new LogEvidence(sources.wal);
   yield* runInSlices(clock, evidence.read(entriesOf(deps, sources, 0, lastIndex)));
   const scan = { ...own, leaves: [...own.leaves, ...options.donated] };
