@@ -234,7 +234,7 @@ async function predictRepair(
   if (isProgrammingError(result as unknown)) throw result;
   const reason = `it cannot be rebuilt automatically (${result.message})`;
   if (action === "rebuild") return `${reason}; ${giveUp}`;
-  return `${reason}, so starting the member helps only if a Quorate peer is healthy. If none is: ${giveUp}`;
+  return `${start}. If no Quorate peer is healthy, ${reason}; ${giveUp}`;
 }
 
 async function runChecks(
