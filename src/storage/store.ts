@@ -483,9 +483,10 @@ export function encodeCommitHint(hint: CommitHint): Uint8Array {
 }
 
 /** Returns a field of the hint of Quorate's last commit, even if that is outdated. */
-export function readHintField(view: View, field: "appliedIndex" | "txid"): number | undefined {
+export function readHintField(view: View, field: keyof CommitHint): number | undefined {
   const bytes = view.bucket(Bucket.meta)?.get(MetaKey.commitHint);
-  return bytes && readUint64(bytes, HINT_FIELDS.indexOf(field) * HINT_FIELD_BYTES);
+  const at = HINT_FIELDS.indexOf(field) * HINT_FIELD_BYTES;
+  return bytes && at < bytes.length ? readUint64(bytes, at) : undefined;
 }
 
 function decodeCommitHint(bytes: Uint8Array | undefined): CommitHint | undefined {

@@ -116,7 +116,7 @@ test("a restore without --wal-dir is not undone even if its database is destroye
   assert.match(await startupError(cluster), /a second WAL/);
 });
 
-test("a WAL that was left behind by a move to --wal-dir does not prevent a verified rebuild", async () => {
+test("a second WAL prevents an automatic rebuild", async () => {
   const cluster = TestCluster.started({ size: 1, options: { ...SMALL, walDir: "/wal" } });
   write(cluster, "k", 15);
   cluster.stop(1);
@@ -125,8 +125,7 @@ test("a WAL that was left behind by a move to --wal-dir does not prevent a verif
   for (const name of disk.list("/wal"))
     replaceFile(cluster.diskOf(1), `/data/member/wal/${name}`, readFile(disk, `/wal/${name}`));
   replaceInDatabase(cluster, "<k/0>", "<k/1>");
-  assert.equal(await startupError(cluster), "");
-  assert.equal(cluster.read(cluster.member(1), "k/14"), valueFor("k/14"));
+  assert.match(await startupError(cluster), /a second WAL/);
 });
 
 function replaceInDatabase(cluster: TestCluster, from: string, to: string): void {
@@ -250,18 +249,23 @@ test("a snapshot is accepted if nothing is left to compare it with", async () =>
   assert.deepEqual([report.verdict, report.keyCounts.get("k/")], ["inexact", 4]);
 });
 
-test("an outdated --wal-dir is recognized by the WAL in the data directory", async () => {
-  const cluster = TestCluster.started({ size: 1, options: { walDir: "/wal" } });
+for (const name of ["snap/db.bak", "quorate-last-backup"]) {
+  test(`a file that is not understood prevents an automatic rebuild: ${name}`, async () => {
+    const cluster = TestCluster.started({ size: 1 });
+    writeTwice(cluster, "k", 2);
+    replaceFile(cluster.diskOf(1), `/data/member/${name}`, Buffer.from("unknown"));
+    replaceInDatabase(cluster, "<k/0>", "<k/1>");
+    assert.match(await startupError(cluster), new RegExp(`${name} may have writes`));
+  });
+}
+
+test("the backup records of a cluster that was created again do not fit the earlier WAL", async () => {
+  const cluster = TestCluster.started({ size: 1, archive: true });
   const disk = cluster.diskOf(1);
-  write(cluster, "k", 2);
-  const name = disk.list("/wal").find((one) => one.endsWith(".wal"))!;
-  const early = readFile(disk, `/wal/${name}`).slice();
-  write(cluster, "later", 1);
-  cluster.kill(1);
-  disk.makeDirectory("/data/member/wal");
-  disk.rename(`/wal/${name}`, `/data/member/wal/${name}`);
-  replaceFile(disk, `/wal/${name}`, early);
-  assert.match((await runRecover(cluster, 1)).report.reasons.join(), /WAL with later entries/);
+  const earlier = writeTwice(TestCluster.started({ size: 1, seed: 2 }), "k", 20);
+  cluster.stop(1);
+  writeImage(disk, earlier);
+  assert.match((await runRecover(cluster, 1)).report.reasons.join(), /beside another WAL/);
 });
 
 for (const isDamaged of [false, true]) {
@@ -297,7 +301,7 @@ test("a newer db.corrupted reveals that the other files were set back", async ()
   replaceFile(cluster.diskOf(1), `${DATABASE}.corrupted`, withoutMetas);
   writeImage(cluster.diskOf(1), early);
   replaceInDatabase(cluster, "<k/0>", "<k/1>");
-  assert.match(await startupError(cluster), /db.corrupted may be ahead/);
+  assert.match(await startupError(cluster), /db.corrupted may have writes/);
 });
 
 test("a lost meta page may have described a later commit", async () => {

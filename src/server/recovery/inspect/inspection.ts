@@ -3,7 +3,6 @@
 
 import { resolve } from "node:path/posix";
 import { STEP_US, type Steps } from "../../../base/job.ts";
-import { maxOf } from "../../../base/lists.ts";
 import type { Disk, File } from "../../../io/io.ts";
 import { fileSizeBytes } from "../../../io/io.ts";
 import { Members } from "../../../state/members.ts";
@@ -47,6 +46,19 @@ import { type PageScan, scanPages } from "./page-scan.ts";
  */
 const BLANK_PAGES = 8;
 
+/** The files that are inspected, temporary or mere caches, relative to `member/`. */
+const KNOWN_FILES = [
+  /^(snap|wal|quorate-(backup|events|index-\w+)|recovery-report\.txt)$|(lost\+found|\.tmp)$/,
+  /^snap\/(db(\.corrupted(\.old)?)?$|tmp|db\.tmp)/,
+  /^(snap|wal)\/[0-9a-f]{16}-[0-9a-f]{16}\.\1(\.broken)?$/,
+];
+
+/** Where in a log a state or a local record is from. See `Backend.requestId`. */
+export interface Position {
+  readonly index: number;
+  readonly requestId?: number | undefined;
+}
+
 /** The state that one of a database file's two meta pages describes. */
 export interface Commit {
   readonly path: string;
@@ -60,6 +72,7 @@ export interface Commit {
   /** False if the root page is lost, or is left over from an earlier commit. */
   readonly hasRoot: boolean;
   readonly hasKeys: boolean;
+  readonly position: Position;
   /** Reliable only if the commit passes `verifyCommit`. */
   readonly membership: V2Membership | undefined;
 }
@@ -108,8 +121,10 @@ export interface Inspection {
   /** The other databases that were set aside and have data. */
   readonly setAsidePaths: readonly string[];
   readonly snapFile: ReturnType<typeof lastSnapFile>;
-  /** A WAL in the default location, although --wal-dir names another. */
-  readonly otherWal: WalScan | undefined;
+  /** True if there is a WAL in the default location, although --wal-dir names another. */
+  readonly hasOtherWal: boolean;
+  /** A file whose contents are not understood, and so may show later writes. */
+  readonly unknownFile: string | undefined;
   /** The last committed entry in the `*.wal.broken` files, which etcd leaves when it truncates. */
   readonly dropped: { readonly index: number; readonly term: number };
   readonly records: OwnRecords;
@@ -119,12 +134,12 @@ export interface Inspection {
 interface OwnRecords {
   /** True if there are also records with other IDs. */
   readonly hasForeign: boolean;
-  /** The member had applied this entry when it wrote the latest record. */
-  readonly stampIndex: number;
+  /** What the member had applied when it wrote each record. */
+  readonly stamps: readonly Position[];
   readonly acknowledgedIndex: number;
   readonly restored: { readonly index: number; readonly revision: number } | undefined;
   readonly lastBackup: string | undefined;
-  /** Set with continuous backup. Empty if the record is corrupted. */
+  /** Set with continuous backup. */
   readonly timeline: string | undefined;
 }
 
@@ -206,12 +221,30 @@ export function* inspect(
         : yield* scanPages(path, { disk, wal, isWellFormed: false }),
     setAsidePaths: withData.filter((one) => one !== path),
     snapFile: lastSnapFile(disk, options),
-    otherWal: hasOtherLog(disk, options)
-      ? yield* scanWal(disk, `${paths.member}/wal`, {})
-      : undefined,
+    hasOtherWal: hasOtherLog(disk, options),
+    unknownFile: findUnknownFile(disk, options, wal),
     dropped: { index: droppedIndex, term: termAt(broken, droppedIndex) ?? Infinity },
     records: readOwnRecords(records ?? localRecordsOf(realDisk, options), ids, wal),
   };
+}
+
+function findUnknownFile(
+  disk: Disk,
+  options: DataDirOptions,
+  { lastIndex }: WalScan,
+): string | undefined {
+  const { member, snap, wal } = memberPaths(options);
+  const records = localRecordsOf(disk, options);
+  const list = (path: string, prefix: string): string[] =>
+    disk.isDirectory(path) ? disk.list(path).map((name) => prefix + name) : [];
+  return [...list(member, ""), ...list(snap, "snap/"), ...list(wal, "wal/")].find((name) => {
+    const receivedIndex = Number(`0x${/^snap\/(\w+)\.snap\.db$/.exec(name)?.[1]}`);
+    return !(
+      KNOWN_FILES.some((pattern) => pattern.test(name)) ||
+      ALL_RECORDS.some((one) => one.fileName === name && records.inspect(one).kind === "valid") ||
+      receivedIndex <= lastIndex
+    );
+  });
 }
 
 function hasOtherLog(disk: Disk, options: DataDirOptions): boolean {
@@ -241,7 +274,7 @@ export function lastSnapFile(disk: Disk, options: DataDirOptions): { index: numb
   const { snap } = memberPaths(options);
   const names = disk.isDirectory(snap) ? disk.list(snap) : [];
   return names
-    .flatMap((name) => parseSnapName(name) ?? [])
+    .flatMap((name) => parseSnapName(name.replace(/\.broken$/, "")) ?? [])
     .filter(({ index }) => !names.includes(snapshotDbFileName(index)))
     .reduce((last, file) => (file.index > last.index ? file : last), { index: 0, term: 0 });
 }
@@ -265,12 +298,14 @@ function readCommit(file: File, meta: Meta): Omit<Commit, "path" | "meta"> {
   const numberAt = (key: Uint8Array): number | undefined =>
     unlessDamaged(() => readUint64(records.get(Bucket.meta, key) ?? new Uint8Array(8)));
   const index = numberAt(MetaKey.consistentIndex);
+  const hint = (field: Parameters<typeof readHintField>[1]): number | undefined =>
+    hasChecksums(view) ? unlessDamaged(() => readHintField(view, field)) : undefined;
   // Quorate stores the index twice, so a flipped bit cannot pass for evidence of lost entries.
-  const isCredible =
-    !hasChecksums(view) || index === unlessDamaged(() => readHintField(view, "appliedIndex"));
-  const txid = hasChecksums(view) ? unlessDamaged(() => readHintField(view, "txid")) : meta.txid;
+  const isCredible = !hasChecksums(view) || index === hint("appliedIndex");
+  const txid = hasChecksums(view) ? hint("txid") : meta.txid;
   return {
     hasRoot: isCredible && Boolean(index) && (txid ?? 0) >= meta.txid,
+    position: { index: index ?? 0, requestId: isCredible ? hint("requestId") : undefined },
     appliedIndex: isCredible ? index : undefined,
     term: numberAt(MetaKey.term) ?? 0,
     hasChecksums:
@@ -359,13 +394,12 @@ function readOwnRecords(records: LocalRecords, ids: Inspection["ids"], wal: WalS
   const read = <Value>(record: LocalRecord<Value>) =>
     own.includes(record) ? records.read(record) : undefined;
   const files = own.map((record) => records.inspect(record));
-  const stamps = files.map((file) => (file.kind === "valid" && file.stamp?.index) || 0);
   return {
     hasForeign: own.length < all.length,
-    stampIndex: maxOf(stamps, 0),
+    stamps: files.flatMap((file) => (file.kind === "valid" && file.stamp) || []),
     acknowledgedIndex: read(Records.lostEntries) ?? 0,
     restored: read(Records.restored),
     lastBackup: read(Records.lastBackup),
-    timeline: records.inspect(Records.timeline).kind === "corrupted" ? "" : read(Records.timeline),
+    timeline: read(Records.timeline),
   };
 }

@@ -119,24 +119,22 @@ export function findLoss(inspection: Inspection): Damage | undefined {
   if (pages === undefined && appliedIndex > 0) return undefined;
   const { index, term: pageTerm, revision } = pageEvidence(pages);
   const { snapFile, dropped } = inspection;
+  const stamp = records.stamps.find((one) => one.index > wal.lastIndex);
   const witness = [
     index > wal.lastIndex && `a page of ${database.path} has applied entry ${index}`,
     pageTerm > (termAt(wal, index) ?? pageTerm) &&
       `a page of ${database.path} has a later leader's entry ${index}`,
     revision > maxRevision(inspection) && `a page of ${database.path} has revision ${revision}`,
     snapFile.index > wal.lastIndex && `there is a .snap file for entry ${snapFile.index}`,
-    pages &&
-      records.stampIndex > wal.lastIndex &&
-      `a local record was written at entry ${records.stampIndex}`,
+    pages && stamp && `a local record was written at entry ${stamp.index}`,
     dropped.index > wal.lastIndex && `a *.wal.broken file has entry ${dropped.index}`,
   ].find(Boolean);
   return witness ? { path, problem: `${witness}, but ${ends}` } : undefined;
 }
 
 /** Names a file that seems to have been written beside another WAL. */
-export function findStrayFile({ wal, otherWal, snapFile, records }: Inspection): string | false {
-  if (otherWal?.mayBeRestored) return "a second WAL, which a restore without --wal-dir has left";
-  if (otherWal && otherWal.lastIndex > wal.lastIndex) return "a second WAL with later entries";
+export function findStrayFile({ wal, hasOtherWal, snapFile, records }: Inspection): string | false {
+  if (hasOtherWal) return "a second WAL, besides the one in --wal-dir";
   if (records.hasForeign || (records.restored && !wal.mayBeRestored && reachFrom(wal, 0) > 0))
     return "the local records of another history";
   // The WAL records each .snap file, unless a crash has intervened. Only a restore's has term 1.

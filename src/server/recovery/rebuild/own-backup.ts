@@ -47,10 +47,11 @@ export function* checkArchive(deps: RebuildDeps, inspection: Inspection): Task<F
     memberId === ids?.memberId.toString(16);
   const ends = current?.runs.filter(isOwn).map(({ toIndex }) => toIndex) ?? [];
   const index = maxOf(ends, current?.backups.findLast(isOwn)?.index ?? 0);
-  // Other backups have no index in this log, but a member's file names sort by time.
+  // Other backups have no index in this log, but their names sort by time and have a revision.
+  const lastRevision = current?.backups.find(({ name }) => name === lastName)?.revision ?? Infinity;
   const later = listed
     .flatMap((one) => one.backups.filter(({ base }) => !base || one !== current))
-    .find((backup) => isOwn(backup) && backup.name > lastName);
+    .find((backup) => isOwn(backup) && (backup.name > lastName || backup.revision > lastRevision));
   return weakest(
     contradictedIf(
       index > wal.lastIndex,

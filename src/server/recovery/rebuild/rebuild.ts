@@ -14,7 +14,13 @@ import { attempt, isProgrammingError, runInSlices, type Task } from "../../../io
 import { ROOT } from "../../../state/auth/auth-store.ts";
 import { checkDiskSpace, DiskSpaceError, WAL_RESERVE_BYTES } from "../../../storage/disk-space.ts";
 import { reachFrom, termAt } from "../../../storage/wal/scan.ts";
-import { type Commit, type Inspection, readCommits, verifyCommit } from "../inspect/inspection.ts";
+import {
+  type Commit,
+  type Inspection,
+  type Position,
+  readCommits,
+  verifyCommit,
+} from "../inspect/inspection.ts";
 import { pageEvidence } from "../inspect/leaf-merge.ts";
 import { type Leaf, type PageScan, scanPages } from "../inspect/page-scan.ts";
 import { findLoss, findStrayFile, isForeign, isRejected } from "../judge/plan.ts";
@@ -28,7 +34,7 @@ import {
 } from "../judge/verdict.ts";
 import { Doubts } from "./doubts.ts";
 import { checkArchive, fetchOwnBackup } from "./own-backup.ts";
-import { compareWithLog, compareWithPages, replay } from "./replay.ts";
+import { compareRequestId, compareWithLog, compareWithPages, replay } from "./replay.ts";
 import { type Draft, salvage } from "./salvage.ts";
 import { copyFile, loadOffline, type RebuildDeps, withBackend } from "./scratch.ts";
 
@@ -130,6 +136,8 @@ class Rebuild {
   readonly #donors = new Map<string, Base>();
   /** True if the WAL provably leads to other records than the database has. */
   #hasForked = false;
+  /** True if a replay by the original rules has failed to reproduce the database. */
+  #isRefuted = false;
 
   constructor(deps: RebuildDeps, inspection: Inspection, options: RebuildOptions) {
     this.#deps = deps;
@@ -176,7 +184,7 @@ class Rebuild {
         (database.isOutdated || database.isLeftover) && !inspection.received,
         "no current database confirms the WAL's end",
       ),
-      yield* this.#checkSetAside(),
+      yield* this.#checkOtherFiles(),
       unknownIf(!hasLastCommit, "the database's last commit is unreadable, so it may be ahead"),
       contradictedIf(
         isBehindPages(draft),
@@ -217,13 +225,33 @@ class Rebuild {
     );
   }
 
-  *#checkSetAside(): Task<Fact> {
-    const { disk, setAsidePaths } = this.#inspection;
+  /** Every file must be understood, and must show neither a later write nor another log. */
+  *#checkOtherFiles(): Task<Fact> {
+    const inspection = this.#inspection;
+    const { disk, database, records, setAsidePaths, unknownFile } = inspection;
+    const compare = (position: Position) =>
+      runInSlices(this.#deps.clock, compareRequestId(inspection, position));
+    const mayBeAhead = (name: string): Fact =>
+      unknownIf(true, `${name} may have writes that the WAL lacks`);
+    if (unknownFile) return mayBeAhead(unknownFile);
+    for (const [path, { name }] of this.#donors) {
+      if (path === this.#options.path + REJECTED) continue;
+      const [commit] = readCommits(disk, path);
+      if ((yield* compare(commit!.position)) !== "proven") return mayBeAhead(name);
+    }
+    for (const stamp of records.stamps) {
+      if ((yield* compare(stamp)) === "differs")
+        return unknownIf(true, "a local record was written beside another WAL");
+    }
     for (const path of setAsidePaths) {
       const scan = yield* attempt(this.#scan(path, /* isWellFormed */ false));
       if (isProgrammingError(scan as unknown)) throw scan;
       if (scan instanceof Error || !this.#isCoveredByLog(readCommits(disk, path), scan))
-        return { status: "unknown", reason: `${path} may be ahead of the WAL` };
+        return mayBeAhead(path);
+    }
+    for (const path of [database.path, ...setAsidePaths]) {
+      const [commit] = readCommits(disk, path);
+      if (commit && (yield* compare(commit.position)) === "differs") return mayBeAhead(path);
     }
     return CONFIRMED;
   }
@@ -299,7 +327,7 @@ class Rebuild {
   *#replayOn({ name, commit, index, isOwn }: Base, scan: PageScan): Task<Draft> {
     const [deps, inspection] = [this.#deps, this.#inspection];
     const { disk, clock } = deps;
-    const { wal, database, received, otherWal, records } = inspection;
+    const { wal, database, received, records } = inspection;
     const { path, mode } = this.#options;
     if (
       commit &&
@@ -350,6 +378,7 @@ class Rebuild {
       (!isMatch && overlap?.hasForked) ||
       (comparison === "other users" && !isProven)
     ) {
+      this.#isRefuted ||= isProven;
       this.#hasForked ||= isProven && overlap?.hasForked === true;
       disk.rename(path, path + REJECTED);
       this.#donors.set(path + REJECTED, { name: "a replay of the WAL", index, isOwn: false });
@@ -361,14 +390,15 @@ class Rebuild {
     const proof = isMatch ? ", which reproduce the database's checksum" : "";
     // Without a matching checksum, the base must be the only state that there is.
     // Like etcd, trust a WAL without a database only until its first snapshot.
-    const hasPast = root?.index || otherWal || records.timeline || wal.snapshots.at(-1)?.index;
+    const hasPast =
+      root?.index || records.lastBackup || records.timeline || wal.snapshots.at(-1)?.index;
     const isAlone = commit ? commit === database.commits[0] && wal.holes.length === 0 : !hasPast;
     const isOnlyState = isOwn && this.#donors.size === 0 && (isAlone || !usesPages);
     // A checksum ties a base only to the old file, and both may be a clone's. Nor can a file vouch
     // for its own previous commit.
     const isOfLog = !commit || (tie === "proven" && commit.path !== database.path);
     const isTied =
-      (isMatch && isOfLog && !this.#donors.has(path + REJECTED)) ||
+      (isMatch && isOfLog && !this.#isRefuted) ||
       (isOnlyState && tie !== "doubtful" && tie !== "differs");
     return {
       ...replayed,

@@ -27,7 +27,7 @@ import { AlarmType } from "../../../wire/generated/enums/rpc-maintenance.ts";
 import { decodeLegacyRequest } from "../../../wire/legacy-request.ts";
 import { applyOffline, NO_CONF_STATE } from "../../backup/replayer.ts";
 import { withFile } from "../inspect/damaged-reads.ts";
-import type { Inspection } from "../inspect/inspection.ts";
+import type { Inspection, Position } from "../inspect/inspection.ts";
 import { mergeLeaves } from "../inspect/leaf-merge.ts";
 import type { PageScan } from "../inspect/page-scan.ts";
 import {
@@ -45,6 +45,8 @@ import { commit, type RebuildDeps, recordOf } from "./scratch.ts";
 
 /** @fixed because it decides which foreign databases are noticed */
 const COMPARED_ENTRIES = 10_000;
+/** @fixed Only elections and membership changes write such entries. */
+const MAX_ENTRIES_WITHOUT_ID = 100;
 
 export interface Replayed {
   readonly index: number;
@@ -168,23 +170,20 @@ function* compare(
  *   unknown    they put nothing
  */
 export function* compareWithLog(
-  { disk, wal }: Inspection,
+  inspection: Inspection,
   state: State,
   backend: Backend,
-  { index, requestId }: Pick<Root, "index" | "requestId">,
+  position: Position,
 ): Steps<"proven" | "agrees" | "doubtful" | "differs" | "unknown"> {
+  const [{ disk, wal }, { index }] = [inspection, position];
   /** By key, the put that the state lacks. */
   const missing = new Map<string, number>();
   const [shared, unshared] = [new Set<string>(), new Set<string>()];
   const { isEnabled, revision } = state.authStore;
-  let last: { id: number; index: number } | undefined;
   for (const entry of readEntries(disk, wal, { after: index - COMPARED_ENTRIES, last: index })) {
     yield 5 + (entry.data.length >> 10);
     const request = requestOf(entry);
-    if (decodeLegacyRequest(entry.data)) last = undefined;
     if (request === undefined) continue;
-    const id = Number(BigInt.asUintN(48, request.id || (request.header?.id ?? 0n)));
-    if (id !== 0) last = { id, index: entry.index };
     if (!isEnabled && (request.header?.authRevision ?? 0) > revision) return "differs";
     if (request.alarm || isAuthChange(entry)) missing.clear();
     for (const write of possibleWrites(request)) {
@@ -208,13 +207,34 @@ export function* compareWithLog(
     }
   }
   // A hole may hide a later write, and a later leader may have written over the last entries.
-  const isCertain = (at: number): boolean =>
-    reachFrom(wal, at) >= index && backend.term <= (termAt(wal, index) ?? 0);
-  if ([...missing.values()].some(isCertain)) return "differs";
-  if (last?.id === requestId) return "proven";
-  if (last && requestId !== 0 && isCertain(last.index)) return "differs";
+  const byId = yield* compareRequestId(inspection, position);
+  const isCertain =
+    byId === "differs" || [...missing.values()].some((at) => reachFrom(wal, at) >= index);
+  if (isCertain && backend.term <= (termAt(wal, index) ?? 0)) return "differs";
+  if (byId === "proven") return byId;
   if (shared.size + unshared.size === 0) return "unknown";
   return shared.size > unshared.size && missing.size === 0 ? "agrees" : "doubtful";
+}
+
+/** Compares a position's request ID with that of the WAL's last request up to the same index. */
+export function* compareRequestId(
+  { disk, wal }: Inspection,
+  { index, requestId }: Position,
+): Steps<"proven" | "differs" | "unknown"> {
+  if (!requestId) return "unknown";
+  let last: { id: bigint; index: number } | undefined;
+  for (const entry of readEntries(disk, wal, {
+    after: index - MAX_ENTRIES_WITHOUT_ID,
+    last: index,
+  })) {
+    yield 5 + (entry.data.length >> 10);
+    const request = requestOf(entry);
+    const id = request?.id || request?.header?.id;
+    if (id) last = { id, index: entry.index };
+    else if (decodeLegacyRequest(entry.data)) last = undefined;
+  }
+  if (last === undefined || reachFrom(wal, last.index) < index) return "unknown";
+  return Number(BigInt.asUintN(48, last.id)) === requestId ? "proven" : "differs";
 }
 
 export interface Overlap {
