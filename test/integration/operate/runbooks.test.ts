@@ -51,7 +51,7 @@ test("corrupted-member and member-down replace a member", async (t) => {
   );
   assert.match(
     await hosts.diagnose("corrupted-member"),
-    /starting the member helps only if a Quorate peer is healthy/,
+    /fetches the database from a peer/,
   );
   await hosts.diagnose("member-down");
   assert.match(await hosts.runRunbook("member-down", "Replace the member"), /Member +\w+ removed/);

@@ -118,7 +118,9 @@ export function* copyRecords(
       doubts.gaps.add(Math.max(firstMissing, coveredUntil.main), lastMissing);
     if (!isNext && (sub > 0 || main > previous.main + 1))
       doubts.gaps.add(Math.max(firstMissing, compacted + 1), lastMissing);
-    previous = { main, sub, isLastOfTxn: logged?.isOnlyWrite === true };
+    // The entry of this record may be lost, and another one may have put the same value.
+    const span = logged?.isOnlyWrite ? evidence.revisionsOf(logged.index) : undefined;
+    previous = { main, sub, isLastOfTxn: span?.from === main && span.to === main };
 
     const isCompacted = isOmitted && !isCurrent && main <= compacted;
     // A compacted tombstone is kept, because it cancels a put that an outdated leaf brings back.
