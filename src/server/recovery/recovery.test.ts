@@ -249,6 +249,29 @@ test("a snapshot is accepted if nothing is left to compare it with", async () =>
   assert.deepEqual([report.verdict, report.keyCounts.get("k/")], ["inexact", 4]);
 });
 
+test("a startup in quarantine keeps the evidence that the WAL was set back", async () => {
+  const cluster = new TestCluster({ size: 1, archive: true });
+  const disk = cluster.diskOf(1);
+  cluster.start(1);
+  cluster.stop(1);
+  const early = imageOf(disk);
+  cluster.start(1);
+  assert.ok(cluster.awaitReady());
+  writeTwice(cluster, "k", 2);
+  writeImage(disk, early);
+  disk.rename(DATABASE, `${DATABASE}.corrupted`);
+  assert.match(await startupError(cluster), /a local record was written at entry/);
+});
+
+test("truncating the WAL does not make a rebuild exact", async () => {
+  const cluster = TestCluster.started({ size: 1, options: SMALL });
+  const disk = cluster.diskOf(1);
+  const segment = segmentsOf(writeTwice(cluster, "k", 2)).at(-1)!;
+  replaceFile(disk, `${segment}.broken`, readFile(disk, segment));
+  replaceInDatabase(cluster, "<k/0>", "<k/1>");
+  assert.match(await startupError(cluster), /the WAL was truncated/);
+});
+
 for (const name of ["snap/db.bak", "quorate-last-backup"]) {
   test(`a file that is not understood prevents an automatic rebuild: ${name}`, async () => {
     const cluster = TestCluster.started({ size: 1 });

@@ -49,10 +49,7 @@ test("corrupted-member and member-down replace a member", async (t) => {
     `systemctl stop etcd
     dd if=/dev/urandom of=/var/lib/etcd/default/member/snap/db bs=4096 seek=2 count=100 conv=notrunc`,
   );
-  assert.match(
-    await hosts.diagnose("corrupted-member"),
-    /fetches the database from a peer/,
-  );
+  assert.match(await hosts.diagnose("corrupted-member"), /fetches the database from a peer/);
   await hosts.diagnose("member-down");
   assert.match(await hosts.runRunbook("member-down", "Replace the member"), /Member +\w+ removed/);
   await hosts.runRunbook("corrupted-member");

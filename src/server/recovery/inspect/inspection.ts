@@ -127,6 +127,8 @@ export interface Inspection {
   readonly unknownFile: string | undefined;
   /** The last committed entry in the `*.wal.broken` files, which etcd leaves when it truncates. */
   readonly dropped: { readonly index: number; readonly term: number };
+  /** The last entry in those files. It is Infinity if none is readable, and 0 without such files. */
+  readonly truncatedIndex: number;
   readonly records: OwnRecords;
 }
 
@@ -224,6 +226,7 @@ export function* inspect(
     hasOtherWal: hasOtherLog(disk, options),
     unknownFile: findUnknownFile(disk, options, wal),
     dropped: { index: droppedIndex, term: termAt(broken, droppedIndex) ?? Infinity },
+    truncatedIndex: broken.lastIndex || (broken.holes.length > 0 ? Infinity : 0),
     records: readOwnRecords(records ?? localRecordsOf(realDisk, options), ids, wal),
   };
 }

@@ -196,6 +196,10 @@ class Rebuild {
         mode !== "intact" && wal.tornOffset !== undefined,
         "the WAL ends with an incomplete write",
       ),
+      unknownIf(
+        inspection.truncatedIndex >= (inspection.received?.appliedIndex || pages.index || 1),
+        "the WAL was truncated (*.wal.broken), and the database has not been used since",
+      ),
     );
     const stray = findStrayFile(inspection);
     const history = weakest(
@@ -251,7 +255,10 @@ class Rebuild {
     }
     for (const path of [database.path, ...setAsidePaths]) {
       const [commit] = readCommits(disk, path);
-      if (commit && (yield* compare(commit.position)) === "differs") return mayBeAhead(path);
+      const tie = commit && (yield* compare(commit.position));
+      // No checksum ties a rejected database to the result.
+      const needsProof = commit && path === database.path && isRejected(inspection);
+      if (needsProof ? tie !== "proven" : tie === "differs") return mayBeAhead(path);
     }
     return CONFIRMED;
   }
@@ -367,11 +374,15 @@ class Rebuild {
         : undefined;
       return { tie, replayed, overlap };
     });
-    const { comparison, rules } = replayed;
+    const { comparison, rules, authChanges } = replayed;
     const isMatch = comparison === "match";
     const fitsLog = tie === "proven" || (tie === "agrees" && termAt(wal, index));
     if (!isOwn && !isMatch && !fitsLog && !hasNoData(inspection, scan))
       throw new Error("nothing shows that the WAL continues it");
+    const isUnfit = tie === "differs" || tie === "doubtful";
+    const isUnauthorized = isUnfit ? authChanges !== "none" : authChanges === "unexpected";
+    if (isUnauthorized && commit && tie !== "proven" && !isMatch)
+      throw new Error("its users may not be those who authorized the later changes to users");
     const isProven = isOwn && rules === CONFIRMED;
     if (
       comparison === "mismatch" ||

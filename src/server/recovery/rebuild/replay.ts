@@ -54,6 +54,8 @@ export interface Replayed {
   readonly rules: Fact;
   /** How the state compared with the witness. Only one with a valid checksum gives "mismatch". */
   readonly comparison: "match" | "mismatch" | "other users" | "none";
+  /** A change to users or roles is unexpected if it was proposed at another auth revision. */
+  readonly authChanges: "none" | "expected" | "unexpected";
 }
 
 interface ReplayTarget {
@@ -83,6 +85,7 @@ export function* replay(
   let hasOurRules = hasOurVersion();
   /** The first request that other rules may have applied, unless it has been confirmed since. */
   let doubtful: WalEntry | undefined;
+  let authChanges: Replayed["authChanges"] = "none";
   let comparison =
     after === witness?.index ? yield* compare(disk, sources, target, witness) : "none";
   // A quarantined member votes while it rebuilds, so the replay must yield.
@@ -90,8 +93,13 @@ export function* replay(
   for (const entry of readEntries(sources.disk, sources.wal, { after, last })) {
     // The WAL has lost the entries that overwrote this one.
     if (entry.term < backend.term) break;
+    const { isEnabled, revision } = state.authStore;
     const isRejected = yield* applyOffline(state, backend, entry);
     const request = requestOf(entry);
+    if (state.authStore.revision !== revision && authChanges !== "unexpected") {
+      const isExpected = (request?.header?.authRevision ?? 0) === (isEnabled ? revision : 0);
+      authChanges = isExpected ? "expected" : "unexpected";
+    }
     const isRestricted = state.authStore.isEnabled || state.alarms.list(AlarmType.NONE).length > 0;
     const mayDiffer =
       request && (isRestricted || isAuthChange(entry) || (request.txn && isRejected));
@@ -121,6 +129,7 @@ export function* replay(
       `an older etcd may have applied the entries from ${doubtful?.index} on differently`,
     ),
     comparison,
+    authChanges,
   };
 }
 
