@@ -346,8 +346,9 @@ class Rebuild {
     const { pageCount = 0, pageSize = 0 } = (commit ?? database.commits[0])?.meta ?? {};
     checkDiskSpace(disk, dirname(path), "the rebuild", pageCount * pageSize, WAL_RESERVE_BYTES);
     if (commit) yield* copyFile(inspection.disk, commit.path, path, commit);
-    const usesPages =
-      mode !== "intact" && !isRejected(inspection) && !(commit && commit === received);
+    const isCurrent =
+      commit && (commit === received || (mode === "intact" && commit === database.commits[0]));
+    const usesPages = !isCurrent && !isRejected(inspection);
     const isByEtcd = commit?.hasChecksums === false;
     // Comparing a commit with its own copy would prove nothing.
     const [root] = scan.roots;
