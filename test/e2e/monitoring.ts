@@ -140,6 +140,8 @@ async function changeLeaders(): Promise<void> {
     await sleep(7000);
     leader.signal("SIGCONT");
     await cluster.untilHealthy(START_TIMEOUT_MS);
+    // An unreachable member explains the changes, so the notice appears only after its return.
+    await untilAgreement();
   });
 }
 
