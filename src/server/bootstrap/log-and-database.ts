@@ -20,10 +20,12 @@ import { Backend } from "../../storage/backend.ts";
 import type { BackendOptions } from "../../storage/backend-options.ts";
 import { OVERLOAD_BYTES } from "../../storage/batch.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
-import { type DataDirOptions, memberPaths } from "../../storage/data-dir.ts";
+import { type DataDirOptions, localRecordsOf, memberPaths } from "../../storage/data-dir.ts";
+import { Records } from "../../storage/local-record-table.ts";
 import { wasLastAppliedByQuorate } from "../../storage/schema.ts";
 import { DatabaseCorruptedError, readAppliedIndex } from "../../storage/store.ts";
 import type { WalContents, WalSnapshot } from "../../storage/wal/read-log.ts";
+import { scanWal } from "../../storage/wal/scan.ts";
 import type { WalOptions } from "../../storage/wal/wal.ts";
 import { decodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
 import { EntryType } from "../../wire/generated/messages/raft.ts";
@@ -74,6 +76,11 @@ export function checkHasDatabase(disk: Disk, { hasWal, hadDatabase, databasePath
  * Returns the last entry that it has applied, or 0. @throws UnusableDataError
  */
 export function* checkQuarantined(disk: Disk, options: DataDirOptions): Steps<number> {
+  // Opening the WAL extends its last segment, which erases this evidence.
+  if (
+    (yield* scanWal(skippingBadBlocks(disk, new Map()), memberPaths(options).wal)).isLastSegmentFull
+  )
+    localRecordsOf(disk, options).write(Records.doubt, "a later WAL segment may be missing");
   const commits = readCommits(skippingBadBlocks(disk, new Map()), memberPaths(options).corrupted);
   if (commits.length === 2 && commits[0]!.appliedIndex) return commits[0]!.appliedIndex;
   const loss = findLoss(yield* inspect(disk, options));

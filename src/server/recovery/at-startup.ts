@@ -5,6 +5,7 @@ import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { Io, RequestNetwork } from "../../io/io.ts";
 import { attempt, runInSlices, sleep, type Task } from "../../io/task.ts";
 import { DataDir, memberPaths } from "../../storage/data-dir.ts";
+import { Records } from "../../storage/local-record-table.ts";
 import { checkUnlocked, DatabaseLockedError } from "../../storage/store.ts";
 import { lockWal } from "../../storage/wal/wal.ts";
 import { markOnceReplaceable } from "../auto-join/damaged-member.ts";
@@ -85,7 +86,11 @@ function* repair(deps: StartupRepairDeps, failure: Error): Task<string | undefin
     if (inspection.database.isSetAside) disk.remove(dataDir.databasePath);
     dataDir.quarantineDatabase(problem);
   };
-  if (plan.action === "quarantine" && !dataDir.isQuarantined) return void setAside();
+  if (plan.action === "quarantine" && !dataDir.isQuarantined) {
+    if (inspection.setAsidePaths.length > 0 || inspection.database.isLeftover)
+      dataDir.records.write(Records.doubt, "a deleted database may have had later writes");
+    return void setAside();
+  }
   // A quarantined member gets here if it cannot tell who its peers are.
   const rebuilt = yield* attempt(
     rebuildInPlace(repairDeps, inspection, { beforeInstall: setAside }),

@@ -99,6 +99,17 @@ test("a WAL that has lost its last segment is not taken for complete", async () 
   assert.match(await startupError(cluster), /a later WAL segment may be missing/);
 });
 
+test("a startup in quarantine does not hide that the last segment is lost", async () => {
+  const cluster = stoppedWithoutDatabase("k", 1000);
+  cluster.diskOf(1).remove(segmentsOf(imageOf(cluster.diskOf(1))).at(-1)!);
+  replaceFile(cluster.diskOf(1), `${DATABASE}.corrupted`, new Uint8Array(0));
+  cluster.checks.beginHistory();
+  cluster.launch(1);
+  cluster.world.runFor(10_000);
+  cluster.stop(1);
+  assert.match((await runRecover(cluster, 1)).report.reasons.join(), /segment may be missing/);
+});
+
 test("a segment from another cluster with the same IDs is not replayed automatically", async () => {
   const [cluster, other] = [stoppedWithoutDatabase("a", 50), stoppedWithoutDatabase("b", 50)];
   const path = segmentsOf(imageOf(other.diskOf(1)))[0]!;

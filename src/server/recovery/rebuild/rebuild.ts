@@ -190,6 +190,7 @@ class Rebuild {
         isBehindPages(draft),
         `the database's pages have revision ${pages.revision}, which the WAL does not reach`,
       ),
+      unknownIf(inspection.records.doubt, inspection.records.doubt ?? ""),
       unknownIf(wal.isLastSegmentFull && !isNew, "a later WAL segment may be missing"),
       // A crash alone does not damage a database, so this write may have been acknowledged.
       unknownIf(
@@ -375,19 +376,18 @@ class Rebuild {
         : undefined;
       return { tie, replayed, overlap };
     });
-    const { comparison, rules, authChanges } = replayed;
+    const { comparison, rules, hasChangedUsers, lacksUsers } = replayed;
     const isMatch = comparison === "match";
     const fitsLog = tie === "proven" || (tie === "agrees" && termAt(wal, index));
     if (!isOwn && !isMatch && !fitsLog && !hasNoData(inspection, scan))
       throw new Error("nothing shows that the WAL continues it");
-    const isUnfit = tie === "differs" || tie === "doubtful";
-    const isUnauthorized = isUnfit ? authChanges !== "none" : authChanges === "unexpected";
-    if (isUnauthorized && commit && tie !== "proven" && !isMatch)
+    const hasKnownUsers = tie === "proven" || (isOwn && !isByEtcd && tie === "unknown");
+    if (hasChangedUsers && !hasKnownUsers && !isMatch)
       throw new Error("its users may not be those who authorized the later changes to users");
     const isProven = isOwn && rules === CONFIRMED;
     if (
       comparison === "mismatch" ||
-      (!isMatch && overlap?.hasForked) ||
+      (!isMatch && (overlap?.hasForked || lacksUsers)) ||
       (comparison === "other users" && !isProven)
     ) {
       this.#isRefuted ||= isProven;

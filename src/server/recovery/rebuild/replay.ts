@@ -54,8 +54,9 @@ export interface Replayed {
   readonly rules: Fact;
   /** How the state compared with the witness. Only one with a valid checksum gives "mismatch". */
   readonly comparison: "match" | "mismatch" | "other users" | "none";
-  /** A change to users or roles is unexpected if it was proposed at another auth revision. */
-  readonly authChanges: "none" | "expected" | "unexpected";
+  readonly hasChangedUsers: boolean;
+  /** True if a request or the witness shows users that the state never had. */
+  readonly lacksUsers: boolean;
 }
 
 interface ReplayTarget {
@@ -85,7 +86,8 @@ export function* replay(
   let hasOurRules = hasOurVersion();
   /** The first request that other rules may have applied, unless it has been confirmed since. */
   let doubtful: WalEntry | undefined;
-  let authChanges: Replayed["authChanges"] = "none";
+  const firstAuthRevision = state.authStore.revision;
+  let lacksUsers = false;
   let comparison =
     after === witness?.index ? yield* compare(disk, sources, target, witness) : "none";
   // A quarantined member votes while it rebuilds, so the replay must yield.
@@ -93,14 +95,12 @@ export function* replay(
   for (const entry of readEntries(sources.disk, sources.wal, { after, last })) {
     // The WAL has lost the entries that overwrote this one.
     if (entry.term < backend.term) break;
-    const { isEnabled, revision } = state.authStore;
     const isRejected = yield* applyOffline(state, backend, entry);
     const request = requestOf(entry);
-    if (state.authStore.revision !== revision && authChanges !== "unexpected") {
-      const isExpected = (request?.header?.authRevision ?? 0) === (isEnabled ? revision : 0);
-      authChanges = isExpected ? "expected" : "unexpected";
-    }
-    const isRestricted = state.authStore.isEnabled || state.alarms.list(AlarmType.NONE).length > 0;
+    const { isEnabled, revision } = state.authStore;
+    lacksUsers ||= !isEnabled && (request?.header?.authRevision ?? 0) > revision;
+    lacksUsers ||= entry.index === witness?.index && witness.authRevision > revision;
+    const isRestricted = isEnabled || state.alarms.list(AlarmType.NONE).length > 0;
     const mayDiffer =
       request && (isRestricted || isAuthChange(entry) || (request.txn && isRejected));
     // Only etcd 3.5 and older write these, whatever version a restored database names.
@@ -129,7 +129,8 @@ export function* replay(
       `an older etcd may have applied the entries from ${doubtful?.index} on differently`,
     ),
     comparison,
-    authChanges,
+    hasChangedUsers: state.authStore.revision !== firstAuthRevision,
+    lacksUsers,
   };
 }
 
