@@ -21,7 +21,7 @@ import type { BackendOptions } from "../../storage/backend-options.ts";
 import { OVERLOAD_BYTES } from "../../storage/batch.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { type DataDirOptions, localRecordsOf, memberPaths } from "../../storage/data-dir.ts";
-import { Records } from "../../storage/local-record-table.ts";
+import { ALL_RECORDS, Records } from "../../storage/local-record-table.ts";
 import { wasLastAppliedByQuorate } from "../../storage/schema.ts";
 import { DatabaseCorruptedError, readAppliedIndex } from "../../storage/store.ts";
 import type { WalContents, WalSnapshot } from "../../storage/wal/read-log.ts";
@@ -76,11 +76,12 @@ export function checkHasDatabase(disk: Disk, { hasWal, hadDatabase, databasePath
  * Returns the last entry that it has applied, or 0. @throws UnusableDataError
  */
 export function* checkQuarantined(disk: Disk, options: DataDirOptions): Steps<number> {
-  // Opening the WAL extends its last segment, which erases this evidence.
-  if (
-    (yield* scanWal(skippingBadBlocks(disk, new Map()), memberPaths(options).wal)).isLastSegmentFull
-  )
-    localRecordsOf(disk, options).write(Records.doubt, "a later WAL segment may be missing");
+  // Startup erases this evidence, by extending the last segment and discarding corrupted records.
+  const records = localRecordsOf(disk, options);
+  const wal = yield* scanWal(skippingBadBlocks(disk, new Map()), memberPaths(options).wal);
+  if (wal.isLastSegmentFull) records.write(Records.doubt, "a later WAL segment may be missing");
+  else if (ALL_RECORDS.some((record) => records.inspect(record).kind === "corrupted"))
+    records.write(Records.doubt, "a local record was corrupted");
   const commits = readCommits(skippingBadBlocks(disk, new Map()), memberPaths(options).corrupted);
   if (commits.length === 2 && commits[0]!.appliedIndex) return commits[0]!.appliedIndex;
   const loss = findLoss(yield* inspect(disk, options));

@@ -274,6 +274,19 @@ test("a startup in quarantine keeps the evidence that the WAL was set back", asy
   assert.match(await startupError(cluster), /a local record was written at entry/);
 });
 
+test("a freshly restored database is not provably the one that the WAL continues", async () => {
+  const [cluster, other] = [20, 10].map((keyCount) => {
+    const one = new TestCluster({ size: 1 });
+    restoreMember(one.world, one.node(1).machine, backupOf(keyCount), one.optionsOf(1));
+    return one;
+  });
+  other!.start(1);
+  assert.ok(other!.awaitReady());
+  writeTwice(other!, "k", 2);
+  replaceFile(other!.diskOf(1), DATABASE, readFile(cluster!.diskOf(1), DATABASE));
+  assert.equal((await runRecover(other!, 1)).report.facts.history.status, "unknown");
+});
+
 test("truncating the WAL does not make a rebuild exact", async () => {
   const cluster = TestCluster.started({ size: 1, options: SMALL });
   const disk = cluster.diskOf(1);

@@ -381,14 +381,18 @@ class Rebuild {
     const fitsLog = tie === "proven" || (tie === "agrees" && termAt(wal, index));
     if (!isOwn && !isMatch && !fitsLog && !hasNoData(inspection, scan))
       throw new Error("nothing shows that the WAL continues it");
-    const hasKnownUsers = tie === "proven" || (isOwn && !isByEtcd && tie === "unknown");
-    if (hasChangedUsers && !hasKnownUsers && !isMatch)
+    // An empty store needs no proof only while no page shows that the log began with other data.
+    const isLogBase = commit
+      ? tie === "proven" || commit === received
+      : pageEvidence(scan).revision <=
+        replayed.revision + Math.max(0, scan.maxIndex - replayed.index);
+    if (hasChangedUsers && !isLogBase && !isMatch)
       throw new Error("its users may not be those who authorized the later changes to users");
     const isProven = isOwn && rules === CONFIRMED;
     if (
       comparison === "mismatch" ||
-      (!isMatch && (overlap?.hasForked || lacksUsers)) ||
-      (comparison === "other users" && !isProven)
+      (!isMatch && (overlap?.hasForked || (lacksUsers && tie !== "proven"))) ||
+      (comparison === "other users" && !(isProven && tie === "proven"))
     ) {
       this.#isRefuted ||= isProven;
       this.#hasForked ||= isProven && overlap?.hasForked === true;
@@ -411,7 +415,10 @@ class Rebuild {
     const isOfLog = !commit || (tie === "proven" && commit.path !== database.path);
     const isTied =
       (isMatch && isOfLog && !this.#isRefuted) ||
-      (isOnlyState && tie !== "doubtful" && tie !== "differs");
+      (isOnlyState &&
+        (isLogBase || isByEtcd || replayed.index === index) &&
+        tie !== "doubtful" &&
+        tie !== "differs");
     return {
       ...replayed,
       doubts: new Doubts(),

@@ -55,7 +55,7 @@ export interface Replayed {
   /** How the state compared with the witness. Only one with a valid checksum gives "mismatch". */
   readonly comparison: "match" | "mismatch" | "other users" | "none";
   readonly hasChangedUsers: boolean;
-  /** True if a request or the witness shows users that the state never had. */
+  /** True if a request was authorized by users that the state never had. */
   readonly lacksUsers: boolean;
 }
 
@@ -98,8 +98,7 @@ export function* replay(
     const isRejected = yield* applyOffline(state, backend, entry);
     const request = requestOf(entry);
     const { isEnabled, revision } = state.authStore;
-    lacksUsers ||= !isEnabled && (request?.header?.authRevision ?? 0) > revision;
-    lacksUsers ||= entry.index === witness?.index && witness.authRevision > revision;
+    lacksUsers ||= (request?.header?.authRevision ?? 0) > revision;
     const isRestricted = isEnabled || state.alarms.list(AlarmType.NONE).length > 0;
     const mayDiffer =
       request && (isRestricted || isAuthChange(entry) || (request.txn && isRejected));

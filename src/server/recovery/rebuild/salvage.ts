@@ -146,7 +146,7 @@ function* fill(
   const isUnbroken = reachFrom(wal, index) >= lastIndex;
   const usersIndex = source?.index ?? 0;
   // Only a state that a checksum confirms, and that the WAL continues, may authorize new users.
-  const isProven = isMatch && isTied && isUnbroken && source === root;
+  const isProven = isMatch && isTied && tie === "proven" && isUnbroken && source === root;
   const nextChange = evidence.authChangeIndexes.find((at) => at > usersIndex && !isProven);
   const usersUntil =
     usersIndex && Math.min(reachFrom(wal, usersIndex), (nextChange ?? Infinity) - 1);
