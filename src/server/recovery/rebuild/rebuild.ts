@@ -158,7 +158,7 @@ class Rebuild {
     const isEndLost = loss !== undefined || backup.status === "contradicted";
     // Each remaining entry creates at most one revision.
     const isBehindPages = ({ index, revision }: Draft): boolean =>
-      !isRejected(inspection) && revision + Math.max(0, wal.lastIndex - index) < pages.revision;
+      revision + Math.max(0, wal.lastIndex - index) < pages.revision;
 
     let draft = yield* this.#replayBestBase(scan, isEndLost);
     const isOutdated =
@@ -256,10 +256,7 @@ class Rebuild {
     }
     for (const path of [database.path, ...setAsidePaths]) {
       const [commit] = readCommits(disk, path);
-      const tie = commit && (yield* compare(commit.position));
-      // No checksum ties a rejected database to the result.
-      const needsProof = commit && path === database.path && isRejected(inspection);
-      if (needsProof ? tie !== "proven" : tie === "differs") return mayBeAhead(path);
+      if (commit && (yield* compare(commit.position)) === "differs") return mayBeAhead(path);
     }
     return CONFIRMED;
   }
@@ -349,12 +346,11 @@ class Rebuild {
     if (commit) yield* copyFile(inspection.disk, commit.path, path, commit);
     const isCurrent =
       commit && (commit === received || (mode === "intact" && commit === database.commits[0]));
-    const usesPages = !isCurrent && !isRejected(inspection);
     const isByEtcd = commit?.hasChecksums === false;
     // Comparing a commit with its own copy would prove nothing.
     const [root] = scan.roots;
     const after = commit?.path === database.path || database.isOutdated ? index : 0;
-    const witness = usesPages && root && root.index > after ? root : undefined;
+    const witness = !isCurrent && root && root.index > after ? root : undefined;
     // The WAL's commit index can lag behind the entry at which the result can be verified.
     const lastIndex = Math.max(this.#options.lastIndex, witness?.hasChecksums ? witness.index : 0);
     const { tie, replayed, overlap } = yield* withBackend(deps, path, function* (backend) {
@@ -371,23 +367,21 @@ class Rebuild {
       if (tie === "differs" && !(mode === "intact" && isOwn)) throw new Error(OTHER_HISTORY);
       const target = { path, backend, state, lastIndex, witness, base: commit };
       const replayed = yield* replay(deps, inspection, target);
-      const overlap = usesPages
-        ? yield* runInSlices(clock, compareWithPages(scan, backend))
-        : undefined;
+      const overlap = isCurrent
+        ? undefined
+        : yield* runInSlices(clock, compareWithPages(scan, backend));
       return { tie, replayed, overlap };
     });
     const { comparison, rules, hasChangedUsers, lacksUsers } = replayed;
     const isMatch = comparison === "match";
-    const fitsLog = tie === "proven" || (tie === "agrees" && termAt(wal, index));
-    if (!isOwn && !isMatch && !fitsLog && !hasNoData(inspection, scan))
-      throw new Error("nothing shows that the WAL continues it");
-    // An empty store needs no proof only while no page shows that the log began with other data.
+    // etcd can start a new log on existing data, so even an empty store needs a proof.
     const isLogBase = commit
       ? tie === "proven" || commit === received
-      : pageEvidence(scan).revision <=
-        replayed.revision + Math.max(0, scan.maxIndex - replayed.index);
-    if (hasChangedUsers && !isLogBase && !isMatch)
-      throw new Error("its users may not be those who authorized the later changes to users");
+      : isMatch || overlap?.sharedRevision !== 0 || pageEvidence(scan).revision <= 1;
+    const seemsToFit =
+      isOwn || isMatch || (tie === "agrees" && termAt(wal, index)) || hasNoData(inspection, scan);
+    if (!isLogBase && (hasChangedUsers || !seemsToFit))
+      throw new Error("nothing shows that the WAL continues it");
     const isProven = isOwn && rules === CONFIRMED;
     if (
       comparison === "mismatch" ||
@@ -409,7 +403,7 @@ class Rebuild {
     const hasPast =
       root?.index || records.lastBackup || records.timeline || wal.snapshots.at(-1)?.index;
     const isAlone = commit ? commit === database.commits[0] && wal.holes.length === 0 : !hasPast;
-    const isOnlyState = isOwn && this.#donors.size === 0 && (isAlone || !usesPages);
+    const isOnlyState = isOwn && this.#donors.size === 0 && (isAlone || isCurrent);
     // A checksum ties a base only to the old file, and both may be a clone's. Nor can a file vouch
     // for its own previous commit.
     const isOfLog = !commit || (tie === "proven" && commit.path !== database.path);

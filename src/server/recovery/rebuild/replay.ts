@@ -32,9 +32,9 @@ import { mergeLeaves } from "../inspect/leaf-merge.ts";
 import type { PageScan } from "../inspect/page-scan.ts";
 import {
   AUTH_BUCKETS,
-  hasAuthBuckets,
   type Root,
   readBucket,
+  SMALL_BUCKETS,
   type SmallBucket,
   verifiedRecordsChecksum,
 } from "../inspect/roots.ts";
@@ -99,6 +99,7 @@ export function* replay(
     const request = requestOf(entry);
     const { isEnabled, revision } = state.authStore;
     lacksUsers ||= (request?.header?.authRevision ?? 0) > revision;
+    if (request?.authenticate) lacksUsers ||= !state.authStore.user(request.authenticate.name);
     const isRestricted = isEnabled || state.alarms.list(AlarmType.NONE).length > 0;
     const mayDiffer =
       request && (isRestricted || isAuthChange(entry) || (request.txn && isRejected));
@@ -142,11 +143,11 @@ function* compare(
 ): Task<Replayed["comparison"]> {
   yield* commit(backend);
   const isEqual = (name: SmallBucket): boolean => {
-    const { entries } = readBucket(witness, name);
+    const { entries, isComplete } = readBucket(witness, name);
     let count = 0;
     backend.forEach(name, () => void count++);
     return (
-      count === entries.length &&
+      (count === entries.length || !isComplete) &&
       entries.every(([key, value]) => {
         const found = backend.get(name, key);
         return found && (!AUTH_BUCKETS.includes(name) || Buffer.compare(found, value) === 0);
@@ -156,7 +157,14 @@ function* compare(
   const stored = verifiedRecordsChecksum(witness);
   const hasSameUsers = AUTH_BUCKETS.every(isEqual);
   const isSameLog = witness.requestId === backend.requestId || witness.requestId === 0;
-  if (isSameLog && hasSameUsers && [Bucket.lease, Bucket.alarm, Bucket.members].every(isEqual)) {
+  const isWhole =
+    stored !== undefined || SMALL_BUCKETS.every((name) => readBucket(witness, name).isComplete);
+  if (
+    isWhole &&
+    isSameLog &&
+    hasSameUsers &&
+    [Bucket.lease, Bucket.alarm, Bucket.members].every(isEqual)
+  ) {
     const sums = withFile(disk, path, (file) =>
       storedChecksums(View.open(file, readValidMetas(file)[0]!)),
     );
@@ -166,7 +174,7 @@ function* compare(
     if (witness.isCompacting) return "none";
   }
   if (stored !== undefined) return "mismatch";
-  return hasSameUsers || !hasAuthBuckets(witness) ? "none" : "other users";
+  return hasSameUsers ? "none" : "other users";
 }
 
 /**
@@ -220,7 +228,7 @@ export function* compareWithLog(
   const isCertain =
     byId === "differs" || [...missing.values()].some((at) => reachFrom(wal, at) >= index);
   if (isCertain && backend.term <= (termAt(wal, index) ?? 0)) return "differs";
-  if (byId === "proven") return byId;
+  if (byId === "proven" && backend.term === termAt(wal, index)) return byId;
   if (shared.size + unshared.size === 0) return "unknown";
   return shared.size > unshared.size && missing.size === 0 ? "agrees" : "doubtful";
 }
