@@ -15,7 +15,6 @@ import { dirname } from "node:path/posix";
 import type { Steps } from "../base/job.ts";
 import type { Logger } from "../base/log.ts";
 import type { Disk, Done } from "../io/io.ts";
-import { Records } from "./local-record-table.ts";
 import { LocalRecords } from "./local-records.ts";
 import {
   findBrokenSnapshots,
@@ -129,7 +128,6 @@ export class DataDir {
 
   /** Call before a database serves, so that its predecessor cannot pass for it if it is lost. */
   retireCorruptedDatabase(): void {
-    this.records.remove(Records.doubt);
     if (!this.#disk.exists(this.corruptedPath)) return;
     this.#disk.rename(this.corruptedPath, this.replacedPath);
     this.#disk.syncDirectory(this.snapDirectory);

@@ -103,7 +103,6 @@ export const Records: {
   readonly incarnation: LocalRecord<StoredAdmissions>;
   readonly provenance: LocalRecord<StoredProvenance>;
   readonly rebuilds: LocalRecord<readonly number[]>;
-  readonly doubt: LocalRecord<string>;
   readonly lostEntries: LocalRecord<number>;
   readonly timeline: LocalRecord<string>;
   readonly lastBackup: LocalRecord<string>;
@@ -202,17 +201,6 @@ export const Records: {
       "The times of the latest [rebuilds](integrity.md#damaged-files), to limit their rate",
     belongsTo: "directory",
     ifCorrupted: { action: "discard", effect: "the count starts again" },
-  },
-  doubt: {
-    fileName: "quorate-doubt",
-    version: 1,
-    description: "Evidence against a rebuild that a quarantine has erased",
-    belongsTo: "directory",
-    ifCorrupted: {
-      action: "assume",
-      value: "quorate-doubt is corrupted",
-      effect: "no rebuild is exact",
-    },
   },
   lostEntries: {
     fileName: "quorate-lost-entries",

@@ -66,7 +66,7 @@ export function diverge(cluster: TestCluster, member: Member): void {
   backend.resetApplied(backend.appliedIndex, backend.term);
 }
 
-/** Uses up a member's rebuilds for the next hour, so that only a peer can end its quarantine. */
+/** Uses up a member's rebuilds for the next hour. */
 export function preventRebuild(cluster: TestCluster, at: number): void {
   recordsOf(cluster.diskOf(at)).write(Records.rebuilds, new Array(3).fill(cluster.wallMs));
 }

@@ -19,7 +19,7 @@ import { encodePutRequest, encodeRangeRequest } from "../../src/wire/generated/m
 import { Paths } from "../../src/wire/generated/services.ts";
 import type { HttpRequest } from "../../src/wire/rpc.ts";
 import { FakeStream, type FakeUnary } from "../support/fake-call.ts";
-import { flipBitIn, preventRebuild } from "./corruption.ts";
+import { flipBitIn } from "./corruption.ts";
 import type { MemberApi } from "./member-api.ts";
 import { TestCluster } from "./test-cluster.ts";
 
@@ -258,7 +258,6 @@ test("a hung leader gives way if a quarantined member completes the quorum", () 
   assert.ok(cluster.awaitResponses() && cluster.awaitApplied());
   const disk = cluster.diskOf(corrupted!);
   cluster.stop(node);
-  for (const { number } of cluster.nodes) preventRebuild(cluster, number);
   flipBitIn(disk, "<value>");
   cluster.start(node);
   // The member cannot fetch a snapshot, so it stays quarantined.

@@ -23,7 +23,7 @@ import { attempt, isProgrammingError, toPromise } from "../../io/task.ts";
 import { boot } from "../../server/bootstrap/boot.ts";
 import { DRY_RUN_OPTIONS } from "../../server/bootstrap/dry-run.ts";
 import { FULL_STOP_ADVICE, needsFullStop } from "../../server/cluster/version-monitor.ts";
-import { rebuildExactly } from "../../server/recovery/in-place.ts";
+import { rebuildExactly } from "../../server/recovery/at-startup.ts";
 import {
   type Inspection,
   inspect,
@@ -219,6 +219,7 @@ async function predictRepair(
     nextStep(action, inspection),
     nextStep(lastResort(inspection), inspection),
   ];
+  if (action === "quarantine") return `${start}. If no Quorate peer is healthy, ${giveUp}`;
   // Only a backup can be larger than the WAL if the database's size is lost.
   const { pageCount = records.lastBackup ? Infinity : 0, pageSize = 1 } =
     database.commits[0]?.meta ?? {};
@@ -232,9 +233,7 @@ async function predictRepair(
   const result = await toPromise(attempt(rebuildExactly(trial, { ...inspection, disk })));
   if (!(result instanceof Error)) return start;
   if (isProgrammingError(result as unknown)) throw result;
-  const reason = `it cannot be rebuilt automatically (${result.message})`;
-  if (action === "rebuild") return `${reason}; ${giveUp}`;
-  return `${start}. If no Quorate peer is healthy, ${reason}; ${giveUp}`;
+  return `it cannot be rebuilt automatically (${result.message}); ${giveUp}`;
 }
 
 async function runChecks(

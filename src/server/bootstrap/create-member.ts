@@ -182,12 +182,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   });
   const { quarantine, consistency, provenance } = integrity;
   const repair: Repair | undefined = isRepairing
-    ? new Repair({
-        ...core,
-        snapshots: () => snapshots.log,
-        provenance,
-        openBackups: deps.openBackups,
-      })
+    ? new Repair({ ...core, snapshots: () => snapshots.log, provenance })
     : undefined;
   const status = new MemberStatus({ ...core, quarantine, diskHealth });
 

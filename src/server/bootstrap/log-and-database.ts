@@ -20,12 +20,10 @@ import { Backend } from "../../storage/backend.ts";
 import type { BackendOptions } from "../../storage/backend-options.ts";
 import { OVERLOAD_BYTES } from "../../storage/batch.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
-import { type DataDirOptions, localRecordsOf, memberPaths } from "../../storage/data-dir.ts";
-import { ALL_RECORDS, Records } from "../../storage/local-record-table.ts";
+import { type DataDirOptions, memberPaths } from "../../storage/data-dir.ts";
 import { wasLastAppliedByQuorate } from "../../storage/schema.ts";
 import { DatabaseCorruptedError, readAppliedIndex } from "../../storage/store.ts";
 import type { WalContents, WalSnapshot } from "../../storage/wal/read-log.ts";
-import { scanWal } from "../../storage/wal/scan.ts";
 import type { WalOptions } from "../../storage/wal/wal.ts";
 import { decodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
 import { EntryType } from "../../wire/generated/messages/raft.ts";
@@ -73,19 +71,17 @@ export function checkHasDatabase(disk: Disk, { hasWal, hadDatabase, databasePath
 
 /**
  * Compares a quarantined database with the WAL, before new entries take the place of lost ones.
- * Returns the last entry that it has applied, or 0. @throws UnusableDataError
+ * Returns the last entry that it has applied, or 0.
+ * @throws UnusableDataError if entries are lost, or if the member has no peers and must rebuild
  */
 export function* checkQuarantined(disk: Disk, options: DataDirOptions): Steps<number> {
-  // Startup erases this evidence, by extending the last segment and discarding corrupted records.
-  const records = localRecordsOf(disk, options);
-  const wal = yield* scanWal(skippingBadBlocks(disk, new Map()), memberPaths(options).wal);
-  if (wal.isLastSegmentFull) records.write(Records.doubt, "a later WAL segment may be missing");
-  else if (ALL_RECORDS.some((record) => records.inspect(record).kind === "corrupted"))
-    records.write(Records.doubt, "a local record was corrupted");
   const commits = readCommits(skippingBadBlocks(disk, new Map()), memberPaths(options).corrupted);
-  if (commits.length === 2 && commits[0]!.appliedIndex) return commits[0]!.appliedIndex;
-  const loss = findLoss(yield* inspect(disk, options));
-  if (loss !== undefined) throw new UnusableDataError(loss.problem);
+  const { appliedIndex, membership } = commits[0] ?? {};
+  if (commits.length === 2 && appliedIndex && membership?.members[1]) return appliedIndex;
+  const inspection = yield* inspect(disk, options);
+  const loss = findLoss(inspection);
+  if (loss !== undefined || inspection.members.length === 1)
+    throw new UnusableDataError(loss?.problem ?? "the only member's database is quarantined");
   return 0;
 }
 

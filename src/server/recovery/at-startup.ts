@@ -1,24 +1,39 @@
-// Carries out the plan for a data directory that has failed to load (recovery/judge/plan.ts).
+// Carries out the plan for a data directory that has failed to load (judge/plan.ts). A rebuild
+// prepares a temporary file and takes effect with a rename, so it can be interrupted at any point.
 
+import { assert } from "../../base/assert.ts";
 import { listOf } from "../../base/english.ts";
+import type { Logger } from "../../base/log.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
-import type { Io, RequestNetwork } from "../../io/io.ts";
+import { type Io, type RequestNetwork, removeQuietly } from "../../io/io.ts";
 import { attempt, runInSlices, sleep, type Task } from "../../io/task.ts";
-import { DataDir, memberPaths } from "../../storage/data-dir.ts";
+import { DataDir, localRecordsOf, memberPaths } from "../../storage/data-dir.ts";
 import { Records } from "../../storage/local-record-table.ts";
 import { checkUnlocked, DatabaseLockedError } from "../../storage/store.ts";
 import { lockWal } from "../../storage/wal/wal.ts";
 import { markOnceReplaceable } from "../auto-join/damaged-member.ts";
 import { IdentityFile } from "../auto-join/identity-file.ts";
+import { type MemberOptions, minLeaseTtlSeconds } from "../options.ts";
 import { checkV2Keys } from "../snapshots/v2-data.ts";
-import { type InPlaceDeps, rebuildInPlace } from "./in-place.ts";
 import { type Inspection, inspect } from "./inspect/inspection.ts";
-import { lastResort, nextStep, planFor } from "./judge/plan.ts";
+import { lastResort, mayBeOperatorsFile, nextStep, planFor } from "./judge/plan.ts";
+import { judge } from "./judge/verdict.ts";
+import { type Rebuilt, rebuild } from "./rebuild/rebuild.ts";
+import type { RebuildDeps } from "./rebuild/scratch.ts";
 
 const UNLOCK_POLL_MS = 5;
 const UNLOCK_TIMEOUT_MS = 60_000;
+const PROGRESS_LOG_INTERVAL_MS = 5000;
+/**
+ * A disk that corrupts more rebuilt databases than this needs an operator.
+ * @atLeast 2 because an interrupted rebuild may count too
+ */
+const REBUILDS_PER_HOUR = 3;
+const HOUR_MS = 3_600_000;
 
-interface StartupRepairDeps extends Pick<InPlaceDeps, "log" | "options" | "openBackups"> {
+interface StartupRepairDeps extends Pick<RebuildDeps, "openBackups"> {
+  readonly log: Logger;
+  readonly options: MemberOptions;
   readonly io: Pick<Io, "clock" | "disk" | "random"> & { readonly network: RequestNetwork };
   readonly onWaiting?: (reason: string | undefined) => void;
 }
@@ -80,25 +95,80 @@ function* repair(deps: StartupRepairDeps, failure: Error): Task<string | undefin
   }
   checkV2Keys(inspection.v2Keys, deps);
   const dataDir = DataDir.open(disk, log, options);
-  const repairDeps = { ...deps, ...io, dataDir };
   const setAside = (): void => {
     // In this case, `db` is missing or empty, and must not replace the file that has the data.
     if (inspection.database.isSetAside) disk.remove(dataDir.databasePath);
     dataDir.quarantineDatabase(problem);
   };
-  if (plan.action === "quarantine" && !dataDir.isQuarantined) {
-    if (inspection.setAsidePaths.length > 0 || inspection.database.isLeftover)
-      dataDir.records.write(Records.doubt, "a deleted database may have had later writes");
-    return void setAside();
-  }
+  if (plan.action === "quarantine" && !dataDir.isQuarantined) return void setAside();
   // A quarantined member gets here if it cannot tell who its peers are.
-  const rebuilt = yield* attempt(
-    rebuildInPlace(repairDeps, inspection, { beforeInstall: setAside }),
+  if (plan.action === "quarantine") return yield* rejoinOrGiveUp(deps, inspection, problem);
+  const rebuilt = yield* attempt(rebuildWithFlags(deps, inspection));
+  if (rebuilt instanceof Error) {
+    removeQuietly(disk, scratchPath(inspection));
+    const why = `${problem}; it cannot be rebuilt automatically (${rebuilt.message})`;
+    return yield* rejoinOrGiveUp(deps, inspection, why);
+  }
+  const { sources, index } = rebuilt;
+  const times = [...recentRebuilds(io, inspection), Math.round(clock.wallMs())];
+  dataDir.records.write(Records.rebuilds, times);
+  setAside();
+  assert(dataDir.isQuarantined, "a rebuild would overwrite the database", dataDir.databasePath);
+  dataDir.useDatabase(scratchPath(inspection));
+  log.warn("rebuilt the database from the WAL", { sources, "applied-index": index });
+  return `the database was rebuilt from ${listOf(sources)}`;
+}
+
+/**
+ * Builds the database that a member may install by itself, in a file that startup would remove.
+ * @throws Error with the reason why it needs an operator
+ */
+export function* rebuildExactly(deps: RebuildDeps, inspection: Inspection): Task<Rebuilt> {
+  if (mayBeOperatorsFile(inspection)) {
+    throw new Error(
+      'an operator may have put it there; to return to a backup, see "etcdctl runbook restore"',
+    );
+  }
+  const { length } = recentRebuilds(deps, inspection);
+  if (length >= REBUILDS_PER_HOUR)
+    throw new Error(`it was rebuilt ${length} times in the last hour, so check the disk`);
+  const [path, lastIndex] = [scratchPath(inspection), inspection.settledIndex];
+  const rebuilt = yield* rebuild(deps, inspection, { path, lastIndex, mode: "replay" });
+  const { verdict, reasons } = judge(rebuilt.facts);
+  if (verdict !== "exact") throw new Error([...reasons, ...rebuilt.failures].join("; "));
+  assert(
+    rebuilt.index >= lastIndex && rebuilt.index <= inspection.wal.lastIndex,
+    "an exact rebuild does not fit the log: index, goal",
+    rebuilt.index,
+    lastIndex,
   );
-  if (!(rebuilt instanceof Error))
-    return `the database was rebuilt from ${listOf(rebuilt.sources)}`;
-  const why = `${problem}; it cannot be rebuilt automatically (${rebuilt.message})`;
-  return yield* rejoinOrGiveUp(deps, inspection, why);
+  return rebuilt;
+}
+
+function scratchPath({ options }: Inspection): string {
+  return `${memberPaths(options).snap}/tmp-rebuilt.db`;
+}
+
+function recentRebuilds({ disk, clock }: RebuildDeps, { options }: Inspection): number[] {
+  const times = localRecordsOf(disk, options).read(Records.rebuilds) ?? [];
+  return times.filter((timeMs) => Math.abs(clock.wallMs() - timeMs) < HOUR_MS);
+}
+
+function rebuildWithFlags(deps: StartupRepairDeps, inspection: Inspection): Task<Rebuilt> {
+  const { io, log, options } = deps;
+  const { clock } = io;
+  const settings = { maxLearners: options.maxLearners, minLeaseTtl: minLeaseTtlSeconds(options) };
+  let loggedAtMs = clock.monotonicMs();
+  const onProgress = (done: number, total: number, step: string): void => {
+    if (clock.monotonicMs() - loggedAtMs < PROGRESS_LOG_INTERVAL_MS) return;
+    loggedAtMs = clock.monotonicMs();
+    log.info("rebuilding the database", { step, done, total });
+  };
+  // Without its record, a continuous backup cannot be identified, so it counts as unchecked.
+  const timeline = inspection.records.timeline ?? (options.backup?.isContinuous ? "" : undefined);
+  const lastBackup = inspection.records.lastBackup ?? (options.backup && "");
+  const facts = { ...inspection, records: { ...inspection.records, timeline, lastBackup } };
+  return rebuildExactly({ ...deps, ...io, settings, onProgress }, facts);
 }
 
 function* rejoinOrGiveUp(

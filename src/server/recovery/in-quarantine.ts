@@ -13,22 +13,17 @@
 // the WAL's last snapshot record and its last entry. To keep the copy in that range, it is
 // installed only once the WAL durably contains the entry at the copy's applied index, and no
 // snapshot records are written in the meantime.
-//
-// If no peer can help, the member also tries to rebuild the database from its own WAL. It keeps
-// asking its peers meanwhile, because a rebuild may be waiting for a backup.
 
 import { assert } from "../../base/assert.ts";
 import { removeQuietly } from "../../io/io.ts";
 import { PeerError } from "../../io/peer-error.ts";
-import { attempt, Condition, race, runInSlices, sleep, type Task } from "../../io/task.ts";
+import { attempt, Condition, race, sleep, type Task } from "../../io/task.ts";
 import { idText } from "../../state/members.ts";
 import type { SnapshotMetadata } from "../../wire/generated/messages/raft.ts";
 import type { MemberCore } from "../core.ts";
 import { callPeer, type IncomingCall } from "../peer-rpc.ts";
 import type { LogSnapshots } from "../snapshots/log-snapshots.ts";
 import type { SnapshotSender } from "../snapshots/sender.ts";
-import { type InPlaceDeps, rebuildInPlace } from "./in-place.ts";
-import { inspect } from "./inspect/inspection.ts";
 import { lastResort, nextStep } from "./judge/plan.ts";
 
 const POLL_MS = 200;
@@ -36,12 +31,7 @@ const POLL_MS = 200;
 const MIN_RETRY_MS = 200;
 const MAX_RETRY_MS = 30_000;
 
-/** The peers get this many attempts, about 3 s, because they may be starting too. */
-const ATTEMPTS_BEFORE_REBUILD = 5;
-/** A rebuild reads all files, but may succeed later if a backup or disk space was unavailable. */
-const REBUILD_RETRY_MS = 300_000;
-
-interface RepairDeps extends MemberCore, Pick<InPlaceDeps, "openBackups"> {
+interface RepairDeps extends MemberCore {
   readonly provenance: { recordCopy(id: bigint, index: number): void };
   /**
    * Writes the WAL's snapshot records, except while `isSuspended`. `lastIndex` is the index of the
@@ -56,13 +46,6 @@ export class Repair {
   readonly #deps: RepairDeps;
   /** A verified snapshot that has not been installed or discarded yet. */
   #received: SnapshotMetadata | undefined;
-  #failedFetchCount = 0;
-  #fetchError = "";
-  readonly #fetchFailure = new Condition();
-  /** The number of attempts that need the WAL's snapshot records to be suspended. */
-  #suspensionCount = 0;
-  /** Why the last rebuild failed; empty if none has. */
-  #rebuildError = "";
   readonly #arrival = new Condition();
 
   constructor(deps: RepairDeps) {
@@ -83,77 +66,24 @@ export class Repair {
   }
 
   *#run(): Task {
-    const snapshot = yield* race([this.#fetchWithRetries(), this.#rebuildWithRetries()]);
-    if (snapshot === undefined) this.#deps.restart();
-    else this.#install(snapshot);
-  }
-
-  *#fetchWithRetries(): Task<SnapshotMetadata> {
-    for (;;) {
-      const attempts = this.#failedFetchCount;
+    const { clock, snapshots } = this.#deps;
+    for (let attempts = 0; ; attempts++) {
       const delayMs = Math.min(MAX_RETRY_MS, MIN_RETRY_MS * 2 ** Math.max(0, attempts - 1));
       // A transfer that seemed to have failed may still be resumed and complete.
-      yield* this.#unlessReceived(sleep(this.#deps.clock, delayMs));
-      const result = yield* this.#attemptSuspended(this.#fetchSnapshot(attempts));
-      if (!(result instanceof Error)) return result;
-      this.#fetchError = result.message;
-      this.#failedFetchCount++;
-      // Without peers, the repair has failed only once the rebuild has.
-      if (this.#deps.members.all().length > 1) this.#reportFailure();
-      this.#fetchFailure.notify();
+      yield* this.#unlessReceived(sleep(clock, delayMs));
+      snapshots().isSuspended = true;
+      const result = yield* attempt(this.#fetchSnapshot(attempts));
+      if (!(result instanceof Error)) return this.#install(result);
+      // Resume log truncation, or the log of a member that cannot be repaired would fill the disk.
+      snapshots().isSuspended = false;
+      this.#reportFailure(result);
     }
   }
 
-  /** Returns once the database has been replaced. */
-  *#rebuildWithRetries(): Task<undefined> {
-    const { clock, members, dataDir } = this.#deps;
-    yield* this.#fetchFailure.until(
-      () => this.#failedFetchCount >= (members.all().length > 1 ? ATTEMPTS_BEFORE_REBUILD : 1),
-    );
-    for (;;) {
-      const error = yield* this.#attemptSuspended(this.#rebuild());
-      if (!dataDir.isQuarantined) return undefined;
-      if (error instanceof Error) this.#rebuildError = error.message;
-      this.#reportFailure();
-      yield* sleep(clock, REBUILD_RETRY_MS);
-    }
-  }
-
-  *#rebuild(): Task {
-    const { clock, disk, options, backend, members, provenance, memberId } = this.#deps;
-    if (options.autoRepair === false) throw new Error("--auto-repair is off");
-    // The WAL may be growing, but what the placeholder has applied is durable and committed.
-    const { appliedIndex } = backend;
-    const inspection = yield* runInSlices(clock, inspect(disk, options));
-    yield* rebuildInPlace(this.#deps, inspection, {
-      lastIndex: members.all().length > 1 ? appliedIndex : inspection.settledIndex,
-      // Continuous backup may have used another member's files.
-      beforeInstall: ({ usesBackup, index }) =>
-        usesBackup && provenance.recordCopy(memberId, index),
-    });
-  }
-
-  /** Suspends the snapshot records. After a success, that lasts until the restart. */
-  *#attemptSuspended<Result>(task: Task<Result>): Task<Result | Error> {
-    const { snapshots, dataDir } = this.#deps;
-    this.#suspensionCount++;
-    snapshots().isSuspended = true;
-    const result = yield* attempt(task);
-    // Resume log truncation, or the log of a member that cannot be repaired would fill the disk.
-    if (result instanceof Error && dataDir.isQuarantined)
-      snapshots().isSuspended = --this.#suspensionCount > 0;
-    return result;
-  }
-
-  #reportFailure(): void {
+  #reportFailure({ message }: Error): void {
     const { log, options, members } = this.#deps;
     const facts = { options, ids: this.#deps, members: members.all() };
-    let error = this.#fetchError;
-    if (this.#rebuildError !== "") {
-      error +=
-        `, and the database cannot be rebuilt (${this.#rebuildError}). If that cannot be ` +
-        `fixed, stop this member and ${nextStep(lastResort(facts), facts)}`;
-    }
+    const error = `${message}. If that cannot be fixed, stop this member and ${nextStep(lastResort(facts), facts)}`;
     if (error !== this.lastError) log.warn("failed to repair this member", { error });
     this.lastError = error;
   }

@@ -103,10 +103,7 @@ test("a startup in quarantine does not hide that the last segment is lost", asyn
   const cluster = stoppedWithoutDatabase("k", 1000);
   cluster.diskOf(1).remove(segmentsOf(imageOf(cluster.diskOf(1))).at(-1)!);
   replaceFile(cluster.diskOf(1), `${DATABASE}.corrupted`, new Uint8Array(0));
-  cluster.checks.beginHistory();
-  cluster.launch(1);
-  cluster.world.runFor(10_000);
-  cluster.stop(1);
+  assert.match(await startupError(cluster), /segment may be missing/);
   assert.match((await runRecover(cluster, 1)).report.reasons.join(), /segment may be missing/);
 });
 

@@ -191,7 +191,6 @@ function withQuarantined(): { cluster: TestCluster; node: number; allowRepair: (
   const allowRepair = (): void => {
     for (const backend of backends) Reflect.deleteProperty(backend, "openSnapshot");
   };
-  preventRebuild(cluster, node);
   return { cluster, node, allowRepair };
 }
 
@@ -310,7 +309,6 @@ test("without a .snap file or a readable membership, --initial-cluster locates t
   cluster.stop(node);
   removeSnapFiles(diskOf(cluster, node));
   zeroPagesWith(diskOf(cluster, node), "members_removed");
-  preventRebuild(cluster, node);
   assert.throws(() => cluster.start(node, { initialCluster: new Map() }), /member replace/);
   cluster.kill(node);
   cluster.start(node);
@@ -430,20 +428,18 @@ test("a quarantined member is live, but neither ready nor healthy", async () => 
   assert.deepEqual(await Promise.all(statuses), [200, 503, 503]);
 });
 
-test("a single member reports the remedy while it cannot rebuild, and tries again", () => {
+test("a single member exits with the remedy if it cannot rebuild, and tries again at startup", () => {
   const cluster = filledCluster(1);
   cluster.stop(1);
   diskOf(cluster, 1).availableBytes = 10 << 20;
   flipBitIn(diskOf(cluster, 1), VALUE_TO_CORRUPT, 1001);
-  cluster.start(1);
-  assert.ok(cluster.until(() => (cluster.member(1).repair?.lastError ?? "") !== ""));
-  assert.match(
-    cluster.member(1).repair!.lastError,
-    /no other members.*disk space.*etcdutl recover/,
-  );
-  assert.equal(cluster.leader, undefined);
+  assert.throws(() => {
+    cluster.start(1);
+    cluster.world.runFor(60_000);
+  }, /db.corrupted is corrupted.*disk space.*etcdutl recover/);
+  cluster.kill(1);
   diskOf(cluster, 1).availableBytes = Infinity;
-  cluster.world.runFor(300_000);
+  cluster.start(1);
   assertRepaired(cluster, 1);
 });
 

@@ -227,12 +227,6 @@ test("a lost last commit is recovered from the previous one, but not automatical
   assert.equal(await outage.start(), "serves");
 });
 
-test("members that are all quarantined rebuild their databases", async () => {
-  const outage = new Outage({ size: 3 });
-  for (const at of [1, 2, 3]) outage.damage("db-bit", 5, at);
-  assert.equal(await outage.start(), "serves");
-});
-
 test("a hole in unapplied entries is not taken for a torn write", async () => {
   const outage = new Outage({ size: 1, options: { snapshotCount: 1000 } });
   outage.damage("db-old");
@@ -599,9 +593,8 @@ test("doctor gives the same next step as the log if all members are quarantined"
   assert.ok((await outage.doctor()).includes(step));
 });
 
-/** Starts only member 1, without its database, and returns once its download of a backup hangs. */
-async function hangInDownload(size: number): Promise<Outage> {
-  const outage = new Outage({ size, archive: true, options: PURGED });
+test("a single member gives up on a backup download that hangs", async () => {
+  const outage = new Outage({ size: 1, archive: true, options: PURGED });
   const { cluster } = outage;
   outage.damage("db-missing");
   let isHanging = false;
@@ -615,22 +608,6 @@ async function hangInDownload(size: number): Promise<Outage> {
     await setImmediate();
   }
   assert.ok(isHanging);
-  return outage;
-}
-
-test("a backup download that hangs does not delay the repair from a peer", async () => {
-  const outage = await hangInDownload(3);
-  outage.launch();
-  for (let ms = 0; ms < 15_000; ms += 10) {
-    outage.cluster.world.runFor(10);
-    await setImmediate();
-  }
-  assert.equal(outage.cluster.member(1).status.isQuarantined, false);
-  assert.equal(await outage.start(), "serves");
-});
-
-test("a single member gives up on a backup download that hangs", async () => {
-  const outage = await hangInDownload(1);
-  outage.cluster.world.runFor(600_000);
+  cluster.world.runFor(600_000);
   assert.match(outage.errors.get(1) ?? "", /destination is not responding.*etcdutl recover/);
 });

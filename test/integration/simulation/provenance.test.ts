@@ -3,13 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { MemberOptions } from "../../../src/server/options.ts";
-import {
-  DATABASE,
-  diverge,
-  flipBitIn,
-  overwriteFile,
-  preventRebuild,
-} from "../../simulation/corruption.ts";
+import { DATABASE, diverge, flipBitIn, overwriteFile } from "../../simulation/corruption.ts";
 import { moveLeader, restartAsEtcd } from "../../simulation/roles.ts";
 import { TestCluster } from "../../simulation/test-cluster.ts";
 
@@ -281,7 +275,6 @@ test("a member does not withdraw its objection by finding unrelated corruption",
   cluster.put(cluster.leader!, "b", "<to be corrupted>");
   diverge(cluster, cluster.member(1));
   cluster.world.runFor(15_000);
-  preventRebuild(cluster, 2);
   flipBitIn(cluster.world.machine(2n).disk, "<to be corrupted>");
   assert.throws(() => cluster.read(cluster.member(2), "b"));
   cluster.start(3);

@@ -101,7 +101,7 @@ export class DamageSimulation {
     this.#writeHistory();
     for (const at of this.#numbers) cluster.crash(at);
     const victims = this.#numbers.slice(-1 - random.below(cluster.size));
-    const canRebuild = victims.map((at) => this.#damage(at)).every(Boolean);
+    const canRebuild = victims.map((at) => this.#damage(at)).every(Boolean) && victims.length === 1;
     const hasQuorum = victims.length === 1 && cluster.size > 1;
     const isWalIntact = this.faults.every((fault) => /db-|snap-/.test(fault));
     const mustReturn = canRebuild || (hasQuorum && (isWalIntact || this.#hasAutoJoin));

@@ -21,7 +21,7 @@ import {
 } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import { ClientInfo } from "../../../src/wire/rpc.ts";
-import { diverge, flipBitIn, preventRebuild } from "../corruption.ts";
+import { diverge, flipBitIn } from "../corruption.ts";
 import { DAY_MS, MINUTE_MS } from "../features/status.ts";
 import { backupOf, restoreMember, runForceNewCluster } from "../restoring.ts";
 import { dropMessages, restartAsEtcd } from "../roles.ts";
@@ -515,15 +515,6 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     inject: (cluster) => {
       for (const { backend } of cluster.running) backend.openSnapshot = () => waitFor(() => {});
       corrupt(cluster, 2);
-    },
-  },
-  "quarantined-alone": {
-    description: "The only member has found a flipped bit in its database, and cannot rebuild it.",
-    status: "CRITICAL",
-    size: 1,
-    inject: (cluster) => {
-      preventRebuild(cluster, 1);
-      corrupt(cluster, 1);
     },
   },
   repaired: {

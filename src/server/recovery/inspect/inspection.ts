@@ -139,7 +139,6 @@ interface OwnRecords {
   /** What the member had applied when it wrote each record. */
   readonly stamps: readonly Position[];
   readonly acknowledgedIndex: number;
-  readonly doubt: string | undefined;
   readonly restored: { readonly index: number; readonly revision: number } | undefined;
   readonly lastBackup: string | undefined;
   /** Set with continuous backup. */
@@ -402,7 +401,6 @@ function readOwnRecords(records: LocalRecords, ids: Inspection["ids"], wal: WalS
     hasForeign: own.length < all.length,
     stamps: files.flatMap((file) => (file.kind === "valid" && file.stamp) || []),
     acknowledgedIndex: read(Records.lostEntries) ?? 0,
-    doubt: read(Records.doubt),
     restored: read(Records.restored),
     lastBackup: read(Records.lastBackup),
     timeline: read(Records.timeline),

@@ -1,4 +1,4 @@
-// The one verdict on a rebuilt database. Startup and the quarantine install only an exact result,
+// The one verdict on a rebuilt database. Startup installs only an exact result,
 // `etcdutl doctor` predicts that, and `etcdutl recover` lets an operator accept the others.
 //
 // Finding no evidence of a loss does not prove that there is none, so every fact needs a positive

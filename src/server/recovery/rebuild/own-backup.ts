@@ -62,24 +62,18 @@ export function* checkArchive(deps: RebuildDeps, inspection: Inspection): Task<F
 }
 
 /**
- * Leaves the state at `path` from which a replay gets furthest, but none after `maxIndex`.
+ * Leaves the state at `path` from which a replay gets furthest.
  * @throws Error if no backup is usable
  */
-export function* fetchOwnBackup(
-  deps: RebuildDeps,
-  inspection: Inspection,
-  path: string,
-  maxIndex: number,
-): Task {
-  const { disk, random } = deps;
+export function* fetchOwnBackup(deps: RebuildDeps, inspection: Inspection, path: string): Task {
+  const { disk } = deps;
   const { records, wal } = inspection;
   const fileName = basename(records.lastBackup ?? "");
   if (fileName.endsWith(ENCRYPTED_SUFFIX))
     throw new Error(
       'they are encrypted; "etcdutl backup restore --output" makes a file for --snapshot',
     );
-  // A canceled download runs until its next read, so no later one may reuse the name.
-  const scratchDir = `${path}.${Buffer.from(random.bytes(4)).toString("hex")}`;
+  const scratchDir = `${path}.download`;
   async function open(replayDeps: ReplayDeps): Promise<Replayer> {
     const timelines = await readCatalog(replayDeps.source);
     const full = timelines.flatMap(({ backups }) => backups).find(({ name }) => name === fileName);
@@ -92,7 +86,7 @@ export function* fetchOwnBackup(
     const indexes = [
       ...timeline.backups.map(({ index }) => index).reverse(),
       ...recoverableRanges(timeline).map(({ toIndex }) => toIndex),
-    ].map((index) => Math.min(index, maxIndex));
+    ];
     for (const index of new Set(indexes.sort((a, b) => reachFrom(wal, b) - reachFrom(wal, a)))) {
       try {
         return await recoverToIndex({ ...replayDeps, onBadFile() {} }, timeline, index);
@@ -145,7 +139,7 @@ function* withBackups<Result>(
   try {
     return yield* race([work, watchdog()]);
   } finally {
-    // This makes a download close its files, which a shutdown or a restart waits for.
+    // This makes a download close its files, which a shutdown waits for.
     controller.abort();
   }
 }

@@ -1,5 +1,5 @@
 // Builds the best database that a member's files still allow, and collects the facts for its
-// verdict. Startup, the quarantine, `etcdutl doctor` and `etcdutl recover` all run this code:
+// verdict. Startup, `etcdutl doctor` and `etcdutl recover` all run this code:
 //
 //   1. Replay the WAL on a base, which is an intact earlier state of the same history (replay.ts).
 //   2. Only for an operator: add the old file's pages and the rest of the WAL (salvage.ts).
@@ -74,7 +74,6 @@ export interface Rebuilt extends Draft {
   readonly correctedKeys: readonly string[];
   /** Why sources were not used, as clauses. */
   readonly failures: readonly string[];
-  readonly usesBackup: boolean;
   /** False if nothing is left of a database that was in use until the end. */
   readonly hasCurrentPages: boolean;
 }
@@ -190,7 +189,8 @@ class Rebuild {
         isBehindPages(draft),
         `the database's pages have revision ${pages.revision}, which the WAL does not reach`,
       ),
-      unknownIf(inspection.records.doubt, inspection.records.doubt ?? ""),
+      // A startup in quarantine repairs the WAL's end, which erases the signs of a loss.
+      unknownIf(database.isSetAside && inspection.members.length > 1, "the member was quarantined"),
       unknownIf(wal.isLastSegmentFull && !isNew, "a later WAL segment may be missing"),
       // A crash alone does not damage a database, so this write may have been acknowledged.
       unknownIf(
@@ -218,7 +218,6 @@ class Rebuild {
       facts: { ...draft.facts, history, end, backup },
       correctedKeys: [...this.#correctedKeys],
       failures: this.#failures,
-      usesBackup: this.#donors.has(path + BACKUP),
       hasCurrentPages: (scan.roots[0]?.index ?? 0) >= (wal.snapshots.at(-1)?.index || 1),
     };
   }
@@ -306,10 +305,9 @@ class Rebuild {
   }
 
   *#fetchBackup(): Task<Base> {
-    const { path, mode, lastIndex } = this.#options;
-    const maxIndex = mode === "replay" ? lastIndex : Infinity;
-    yield* fetchOwnBackup(this.#deps, this.#inspection, path + BACKUP, maxIndex);
-    return yield* this.#addCopy(path + BACKUP, "a backup", true);
+    const path = this.#options.path + BACKUP;
+    yield* fetchOwnBackup(this.#deps, this.#inspection, path);
+    return yield* this.#addCopy(path, "a backup", true);
   }
 
   *#addCopy(path: string, name: string, isOwn: boolean): Task<Base> {
@@ -333,7 +331,7 @@ class Rebuild {
     const [deps, inspection] = [this.#deps, this.#inspection];
     const { disk, clock } = deps;
     const { wal, database, received, records } = inspection;
-    const { path, mode } = this.#options;
+    const { path, mode, lastIndex } = this.#options;
     if (
       commit &&
       (isForeign(inspection, commit) ||
@@ -351,8 +349,6 @@ class Rebuild {
     const [root] = scan.roots;
     const after = commit?.path === database.path || database.isOutdated ? index : 0;
     const witness = !isCurrent && root && root.index > after ? root : undefined;
-    // The WAL's commit index can lag behind the entry at which the result can be verified.
-    const lastIndex = Math.max(this.#options.lastIndex, witness?.hasChecksums ? witness.index : 0);
     const { tie, replayed, overlap } = yield* withBackend(deps, path, function* (backend) {
       const state = yield* loadOffline(deps, backend);
       const { authStore, mvcc } = state;
@@ -398,21 +394,17 @@ class Rebuild {
       this.#donors.set(commit.path, { name, index, isOwn: true });
     for (const key of overlap?.keys ?? []) this.#correctedKeys.add(key);
     const proof = isMatch ? ", which reproduce the database's checksum" : "";
-    // Without a matching checksum, the base must be the only state that there is.
-    // Like etcd, trust a WAL without a database only until its first snapshot.
+    // A match ties the base to the old file, but no file can vouch for its own previous commit.
+    const isConfirmed = isMatch && isLogBase && commit?.path !== database.path && !this.#isRefuted;
+    // Otherwise the base must be the only state that there is. Like etcd, trust a WAL without a
+    // database only until its first snapshot.
     const hasPast =
       root?.index || records.lastBackup || records.timeline || wal.snapshots.at(-1)?.index;
     const isAlone = commit ? commit === database.commits[0] && wal.holes.length === 0 : !hasPast;
     const isOnlyState = isOwn && this.#donors.size === 0 && (isAlone || isCurrent);
-    // A checksum ties a base only to the old file, and both may be a clone's. Nor can a file vouch
-    // for its own previous commit.
-    const isOfLog = !commit || (tie === "proven" && commit.path !== database.path);
-    const isTied =
-      (isMatch && isOfLog && !this.#isRefuted) ||
-      (isOnlyState &&
-        (isLogBase || isByEtcd || replayed.index === index) &&
-        tie !== "doubtful" &&
-        tie !== "differs");
+    const fits = tie !== "doubtful" && tie !== "differs";
+    const needsNoProof = isByEtcd || replayed.index === index;
+    const isTied = isConfirmed || (isOnlyState && fits && (isLogBase || needsNoProof));
     return {
       ...replayed,
       doubts: new Doubts(),
@@ -428,7 +420,7 @@ class Rebuild {
         integrity: unknownIf(isByEtcd, `etcd wrote ${name} without checksums`),
         history: unknownIf(!isTied, `nothing ties ${name} and the WAL to the other files`),
         continuity: contradictedIf(
-          replayed.index < this.#options.lastIndex,
+          replayed.index < lastIndex,
           `the WAL lacks entry ${replayed.index + 1}`,
         ),
         end: CONFIRMED,

@@ -90,7 +90,7 @@ export function* replay(
   let lacksUsers = false;
   let comparison =
     after === witness?.index ? yield* compare(disk, sources, target, witness) : "none";
-  // A quarantined member votes while it rebuilds, so the replay must yield.
+  // A starting member must keep responding to probes and signals.
   let pauseAtMs = clock.monotonicMs() + SLICE_MS;
   for (const entry of readEntries(sources.disk, sources.wal, { after, last })) {
     // The WAL has lost the entries that overwrote this one.
@@ -113,7 +113,7 @@ export function* replay(
     if (isConfirmed && witness.hasChecksums) ourTerm = entry.term;
     if (isConfirmed || (hasOurRules && doubtful?.term === entry.term)) doubtful = undefined;
     if (clock.monotonicMs() < pauseAtMs) continue;
-    // The size of a lost database is unknown, and a quarantined member still appends to its WAL.
+    // The size of a lost database is unknown, so check as the result grows.
     checkDiskSpace(disk, dirname(path), "the rebuild", backend.uncommittedBytes, WAL_RESERVE_BYTES);
     onProgress?.(entry.index - after, last - after, "replaying the WAL");
     yield* nextIteration(clock);
