@@ -103,6 +103,7 @@ export const Records: {
   readonly incarnation: LocalRecord<StoredAdmissions>;
   readonly provenance: LocalRecord<StoredProvenance>;
   readonly rebuilds: LocalRecord<readonly number[]>;
+  readonly quarantined: LocalRecord<true>;
   readonly lostEntries: LocalRecord<number>;
   readonly timeline: LocalRecord<string>;
   readonly lastBackup: LocalRecord<string>;
@@ -201,6 +202,13 @@ export const Records: {
       "The times of the latest [rebuilds](integrity.md#damaged-files), to limit their rate",
     belongsTo: "directory",
     ifCorrupted: { action: "discard", effect: "the count starts again" },
+  },
+  quarantined: {
+    fileName: "quorate-quarantined",
+    version: 1,
+    description: "The WAL was last opened without a database",
+    belongsTo: "directory",
+    ifCorrupted: { action: "assume", value: true, effect: "no rebuild is exact" },
   },
   lostEntries: {
     fileName: "quorate-lost-entries",

@@ -257,10 +257,11 @@ export class Recovery {
     // A history with gaps must not be readable.
     const hasGaps = report.keys.size > 0 || (report.gaps[0]?.from ?? Infinity) <= revision;
     const { bumpRevision } = this.#options;
-    // Earlier bumps may be lost with the database. The time in milliseconds exceeds them all.
+    // Earlier bumps may be lost, so exceed the time in milliseconds by one bump per recovery.
+    const byClock = Math.ceil(clock.wallMs()) + Math.floor(oldTerm / TERM_BUMP) * bumpRevision;
     const floor = Math.max(
       inspection.records.restored?.revision ?? 0,
-      report.loss === "most" || report.facts.history !== CONFIRMED ? Math.ceil(clock.wallMs()) : 0,
+      report.loss === "most" || report.facts.history !== CONFIRMED ? byClock : 0,
     );
     const bumped =
       bumpRevision > 0 ? Math.max(revision, floor) + bumpRevision : revision + Number(hasGaps);

@@ -284,6 +284,17 @@ test("a freshly restored database is not provably the one that the WAL continues
   assert.equal((await runRecover(other!, 1)).report.facts.history.status, "unknown");
 });
 
+test("undoing a quarantine by hand does not make a recovery exact", async () => {
+  const cluster = TestCluster.started({ size: 3 });
+  const disk = cluster.diskOf(1);
+  writeTwice(cluster, "k", 2);
+  disk.rename(DATABASE, `${DATABASE}.corrupted`);
+  cluster.start(1);
+  cluster.stop(1);
+  disk.rename(`${DATABASE}.corrupted`, DATABASE);
+  assert.match((await runRecover(cluster, 1)).report.reasons.join(), /has run in quarantine/);
+});
+
 test("truncating the WAL does not make a rebuild exact", async () => {
   const cluster = TestCluster.started({ size: 1, options: SMALL });
   const disk = cluster.diskOf(1);

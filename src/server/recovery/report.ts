@@ -84,7 +84,8 @@ function describe(rebuilt: Rebuilt, state: State): RecoveryReport {
   if (isPieced && revision <= 1) loss = "most";
   else if (
     doubts.gaps.ranges.length > 0 ||
-    (facts.history !== CONFIRMED && judgment.verdict === "inexact")
+    (facts.history !== CONFIRMED && judgment.verdict === "inexact") ||
+    (facts.rules !== CONFIRMED && isEndOpen)
   )
     loss = "some";
   else if (isEndOpen || isPieced) loss = hasCurrentPages && !isPieced ? "last" : "later";

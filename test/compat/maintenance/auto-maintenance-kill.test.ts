@@ -28,10 +28,10 @@ const TIMEOUT_MS = 60_000 + KILLS * 60_000;
 const REVISIONS = 12_000;
 const KEYS = 1000;
 const NO_AUTO_MAINTENANCE = ["--auto-maintenance=off"];
-/** With this quota, the file is above all auto-maintenance watermarks. */
+/** With this quota, even recent history is evicted. */
 const AUTO_MAINTENANCE = [
   "--quota-backend-bytes",
-  `${20 << 20}`,
+  `${12 << 20}`,
   "--compaction-batch-limit",
   "500",
 ];

@@ -439,7 +439,8 @@ test("a single member exits with the remedy if it cannot rebuild, and tries agai
   }, /db.corrupted is corrupted.*disk space.*etcdutl recover/);
   cluster.kill(1);
   diskOf(cluster, 1).availableBytes = Infinity;
-  cluster.start(1);
+  cluster.launch(1);
+  assert.ok(cluster.until(() => cluster.node(1).isUp));
   assertRepaired(cluster, 1);
 });
 

@@ -189,8 +189,7 @@ class Rebuild {
         isBehindPages(draft),
         `the database's pages have revision ${pages.revision}, which the WAL does not reach`,
       ),
-      // A startup in quarantine repairs the WAL's end, which erases the signs of a loss.
-      unknownIf(database.isSetAside && inspection.members.length > 1, "the member was quarantined"),
+      unknownIf(inspection.records.wasQuarantined, "the member has run in quarantine"),
       unknownIf(wal.isLastSegmentFull && !isNew, "a later WAL segment may be missing"),
       // A crash alone does not damage a database, so this write may have been acknowledged.
       unknownIf(
