@@ -261,7 +261,9 @@ export class Recovery {
     const byClock = Math.ceil(clock.wallMs()) + Math.floor(oldTerm / TERM_BUMP) * bumpRevision;
     const floor = Math.max(
       inspection.records.restored?.revision ?? 0,
-      report.loss === "most" || report.facts.history !== CONFIRMED ? byClock : 0,
+      // A restore resets the term, so nothing counts its bumps once the database is gone.
+      report.loss === "most" ? 2 * byClock : 0,
+      report.facts.history !== CONFIRMED ? byClock : 0,
     );
     const bumped =
       bumpRevision > 0 ? Math.max(revision, floor) + bumpRevision : revision + Number(hasGaps);
