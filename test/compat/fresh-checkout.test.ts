@@ -92,7 +92,10 @@ async function stopWith({ child }: RunningMember, signal: "SIGTERM" | "SIGINT"):
 }
 
 test("npm start installs, builds and runs the server, and forwards signals to it", async () => {
-  const first = await start(["npm", "start", "--"], { ...environment, HOME: join(root, "home") });
+  // The host may reach its registry through a proxy with a private CA.
+  const { NODE_EXTRA_CA_CERTS } = process.env;
+  const env = { ...environment, NODE_EXTRA_CA_CERTS, HOME: join(root, "home") };
+  const first = await start(["npm", "start", "--"], env);
   assert.match(first.output(), /installing dependencies\s[\s\S]*building/);
   assert.equal(await stopWith(first, "SIGTERM"), 143);
   assert.equal(await isServing(), false);
