@@ -127,7 +127,7 @@ export interface Inspection {
   readonly unknownFile: string | undefined;
   /** The last committed entry in the `*.wal.broken` files, which etcd leaves when it truncates. */
   readonly dropped: { readonly index: number; readonly term: number };
-  /** The last entry in those files. It is Infinity if none is readable, and 0 without such files. */
+  /** The last entry in those files: Infinity if none is readable, and 0 without such files. */
   readonly truncatedIndex: number;
   readonly records: OwnRecords;
 }
