@@ -39,8 +39,8 @@ const SKIPPED: readonly (readonly [RegExp, string])[] = [
   [/^TestNoMetricsMissing/, "it requires the Go runtime's metrics"],
 ];
 
-/** Tests that overwrite one key until NOSPACE, which auto-maintenance prevents by design. */
-const NEEDS_NOSPACE = /^(TestAlarm|TestHTTPHealthHandler|TestHTTPLivezReadyzHandler)$/;
+/** Tests that expect NOSPACE to last with live data below 90%, which auto-maintenance prevents. */
+const NEEDS_NOSPACE = /^(Test(Auth)?Alarm|TestHTTPHealthHandler|TestHTTPLivezReadyzHandler)$/;
 
 /**
  * Tests that start etcdctl 1,000 times in 30 s, or 400 times with TLS in 40 s. Starting Node.js
