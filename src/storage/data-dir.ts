@@ -126,7 +126,7 @@ export class DataDir {
     this.#disk.syncDirectory(this.snapDirectory);
   }
 
-  /** Call before a database serves, so that its predecessor cannot pass for it if it is lost. */
+  /** Renames db.corrupted after a repair, so that it is not mistaken for the latest database. */
   retireCorruptedDatabase(): void {
     if (!this.#disk.exists(this.corruptedPath)) return;
     this.#disk.rename(this.corruptedPath, this.replacedPath);

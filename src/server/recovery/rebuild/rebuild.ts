@@ -370,10 +370,10 @@ class Rebuild {
     const { comparison, rules, hasChangedUsers, lacksUsers } = replayed;
     const isMatch = comparison === "match";
     // etcd can start a new log on existing data, so even an empty store needs a proof.
-    const hasNoRival = pageEvidence(scan).revision <= 1 && this.#donors.size === 0;
+    const hasNoOtherData = pageEvidence(scan).revision <= 1 && this.#donors.size === 0;
     const isLogBase = commit
       ? tie === "proven" || commit === received
-      : isMatch || overlap?.sharedRevision !== 0 || hasNoRival;
+      : isMatch || overlap?.sharedRevision !== 0 || hasNoOtherData;
     const seemsToFit =
       isOwn || isMatch || (tie === "agrees" && termAt(wal, index)) || hasNoData(inspection, scan);
     if (!isLogBase && (hasChangedUsers || !seemsToFit))

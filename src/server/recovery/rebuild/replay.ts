@@ -183,7 +183,7 @@ function* compare(
  *   proven     it has the ID of their last request
  *   agrees     most keys that they put have such a value, which says nothing about older keys
  *   doubtful   most do not, or only a hole in the WAL could explain a missing put
- *   differs    it has another ID, or lacks a certain put or the authentication that they used
+ *   differs    it has another ID, or lacks their authentication or a put that cannot have failed
  *   unknown    they put nothing
  */
 export function* compareWithLog(
@@ -223,8 +223,8 @@ export function* compareWithLog(
       }
     }
   }
-  // A hole may hide a later write, and a later leader may have written over the last entries.
   const byId = yield* compareRequestId(inspection, position);
+  // A hole may hide a later write, and a later leader may have written over the last entries.
   const isCertain =
     byId === "differs" || [...missing.values()].some((at) => reachFrom(wal, at) >= index);
   if (isCertain && backend.term <= (termAt(wal, index) ?? 0)) return "differs";
