@@ -5,7 +5,6 @@
 // database, and verifies the local records. It then runs the real startup code on an in-memory
 // overlay of the directory, to catch any problem that has no dedicated check.
 
-import { assert } from "../../base/assert.ts";
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { FileError } from "../../base/file-error.ts";
 import { humanSize } from "../../base/human-size.ts";
@@ -33,6 +32,7 @@ import { lastResort, nextStep, planFor } from "../../server/recovery/judge/plan.
 import { findBases } from "../../server/recovery/rebuild/rebuild.ts";
 import { membersFromWal } from "../../server/snapshots/logged-members.ts";
 import { V2DataError } from "../../server/snapshots/v2-data.ts";
+import { type PrefixRow, prefixRows, TopKeysScan } from "../../server/usage/usage.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
 import { idText, Members } from "../../state/members.ts";
 import {
@@ -41,7 +41,6 @@ import {
   summarize,
 } from "../../state/mvcc/content-summary.ts";
 import { FileRecords } from "../../state/mvcc/file-records.ts";
-import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import { type DataDirOptions, localRecordsOf, memberPaths } from "../../storage/data-dir.ts";
 import { ALL_RECORDS } from "../../storage/local-record-table.ts";
 import {
@@ -100,8 +99,7 @@ function findingLine({ severity, path, message, advice }: Finding): string {
 
 function databaseText(stats: DatabaseStats): string {
   const { sizeBytes, freeBytes, compactRevision, records, tombstones } = stats;
-  const revision = stats.content?.revision ?? stats.revision;
-  const keys = stats.content?.keyCount ?? stats.keys;
+  const { revision, keyCount: keys } = stats.content;
   return (
     `database: ${humanSize(sizeBytes)}, ${humanSize(freeBytes)} free; revision ${revision}, ` +
     `compacted ${compactRevision}; ${keys} keys, ${records} records, ${tombstones} tombstones; ` +
@@ -111,14 +109,12 @@ function databaseText(stats: DatabaseStats): string {
 
 function view(result: CheckResult): View {
   const { path, report, database, log } = result;
-  const directories = database?.directories.slice(0, MAX_PREFIX_ROWS) ?? [];
   const errors = report.findings.filter(({ severity }) => severity === "error").length;
   const status =
     errors === 0 ? "healthy" : `FAILED: ${errors} ${errors === 1 ? "error" : "errors"}`;
   return {
     simple: () => [
-      ...(database === undefined ? [] : [databaseText(database)]),
-      ...directories.map(prefixLine),
+      ...(!database ? [] : [databaseText(database), ...database.directories.map(prefixLine)]),
       ...(log === undefined ? [] : [logText(log)]),
       ...report.passed.map((text) => `OK    ${text}\n`),
       ...report.findings.map(findingLine),
@@ -130,8 +126,7 @@ function view(result: CheckResult): View {
 
 function jsonText({ path, report, database, log }: CheckResult): string {
   const { findings, passed, hasErrors } = report;
-  const directories = database?.directories.slice(0, MAX_PREFIX_ROWS);
-  const stats = database === undefined ? null : { ...database, directories };
+  const stats = database ?? null;
   return JSON.stringify({ path, healthy: !hasErrors, findings, passed, database: stats, log });
 }
 
@@ -308,66 +303,49 @@ The member must be stopped. No files are modified. Exits with 1 if any errors ar
   },
 };
 
-// Database checks. Sizes are computed by a simple scan of all records. The scan does not use the
-// code with which a running member tracks sizes, so that the two results can be cross-checked.
+// Database checks. The sizes are those that `etcdctl du` would show.
 
 /** Doctor prints a note if free pages exceed this fraction of the file. */
 const FREE_RATIO_THRESHOLD = 0.4;
 /** Doctor prints a note if old revisions (history) exceed this fraction of the data. */
 const HISTORY_RATIO_THRESHOLD = 0.5;
 const PREFIX_LEVELS = 3;
-/** Bounds the memory for statistics, because every key may have a prefix of its own. */
-const MAX_PREFIXES_PER_LEVEL = 100_000;
 
 /** The size of all keys under one prefix that ends with "/", or of all keys if `prefix` is "". */
 interface PrefixSize {
   readonly prefix: string;
-  keys: number;
-  liveBytes: number;
-  historyBytes: number;
-  records: number;
+  readonly keys: number;
+  readonly liveBytes: number;
+  readonly historyBytes: number;
+  readonly records: number;
+  readonly tombstones: number;
 }
 
-interface DatabaseStats {
+interface DatabaseStats extends Omit<PrefixSize, "prefix"> {
   readonly sizeBytes: number;
   readonly freeBytes: number;
   readonly appliedIndex: number;
   readonly term: number;
   readonly revision: number;
   readonly compactRevision: number;
-  /** What a member would load from the file; undefined if its pages are corrupted. */
-  readonly content: ContentSummary | undefined;
-  readonly keys: number;
-  readonly records: number;
-  readonly tombstones: number;
-  readonly liveBytes: number;
-  readonly historyBytes: number;
-  /** Sorted by size, largest first. */
+  /** What a member would load from the file. */
+  readonly content: ContentSummary;
+  /** The largest prefixes, largest first. */
   readonly directories: readonly PrefixSize[];
-  /** The key with the most revisions in the file. */
-  readonly mostWritten: { readonly key: string; readonly records: number } | undefined;
+  readonly mostWrittenKey: string | undefined;
 }
 
-function checkDatabase(store: Store, path: string, report: Report): DatabaseStats {
+/** Returns undefined if the pages are corrupted. */
+function checkDatabase(store: Store, path: string, report: Report): DatabaseStats | undefined {
   const problems = store.checkIntegrity();
   for (const problem of problems) {
     report.corrupted(path, `page check: ${problem}`);
   }
+  if (problems.length > 0) return undefined;
   const meta = store.db.view.bucket(Bucket.meta);
   const metaUint64 = (key: Uint8Array): number => readUint64(meta?.get(key) ?? new Uint8Array(8));
-  let scan = new RecordScan(path, report, /* mvcc */ undefined);
-  let content: ContentSummary | undefined;
-  if (problems.length === 0) {
-    const { mvcc } = loadMvccFromFile(store, randomHashKey(new NodeRandom()));
-    scan = new RecordScan(path, report, mvcc);
-    new FileRecords(store).scanRecords(/* fromMain */ 1, /* fromSub */ 0, scan.visit);
-    checkAccounting(mvcc, path, scan, report);
-    content = summarize(mvcc);
-    if (scan.hasOmittedPrefixes) {
-      const text = `sizes cover only the first ${MAX_PREFIXES_PER_LEVEL} prefixes of each depth`;
-      report.note(path, text, "no action needed; the totals are complete");
-    }
-  }
+  const { mvcc } = loadMvccFromFile(store, randomHashKey(new NodeRandom()));
+  checkRecords(store, path, report);
   const finished = meta?.get(MetaKey.finishedCompactRev);
   const scheduled = meta?.get(MetaKey.scheduledCompactRev);
   const compactRevision = finished === undefined ? 0 : readRevision(finished).main;
@@ -387,21 +365,29 @@ function checkDatabase(store: Store, path: string, report: Report): DatabaseStat
     report.note(path, `member ${memberID.toString(16)} has an active ${name} alarm`, advice);
   });
   const { sizeBytes, freeBytes } = store.db;
+  const scan = new TopKeysScan(mvcc);
+  Job.runSync(scan.run());
+  const sizes = prefixRows(mvcc.spaceUsage, "", PREFIX_LEVELS, scan)!.map(prefixSizeOf);
+  sizes.sort((a, b) => b.liveBytes + b.historyBytes - a.liveBytes - a.historyBytes);
+  const { prefix: _, ...totals } = sizes[0]!;
   const stats = {
+    ...totals,
     sizeBytes,
     freeBytes,
+    revision: mvcc.currentRevision,
     compactRevision,
-    content,
+    content: summarize(mvcc),
     appliedIndex: metaUint64(MetaKey.consistentIndex),
     term: metaUint64(MetaKey.term),
-    ...scan.result(),
+    directories: sizes.slice(0, MAX_PREFIX_ROWS),
+    mostWrittenKey: scan.mostWritten()[0]?.key,
   };
   noteSizes(path, stats, report);
   return stats;
 }
 
 function noteSizes(path: string, stats: DatabaseStats, report: Report): void {
-  const { sizeBytes, freeBytes, liveBytes, historyBytes, mostWritten } = stats;
+  const { sizeBytes, freeBytes, liveBytes, historyBytes, mostWrittenKey } = stats;
   if (freeBytes > FREE_RATIO_THRESHOLD * sizeBytes && freeBytes > 1 << 20) {
     const percent = Math.round((100 * freeBytes) / sizeBytes);
     report.note(
@@ -413,141 +399,34 @@ function noteSizes(path: string, stats: DatabaseStats, report: Report): void {
   const total = liveBytes + historyBytes;
   if (historyBytes > HISTORY_RATIO_THRESHOLD * total && historyBytes > 1 << 20) {
     const percent = Math.round((100 * historyBytes) / total);
-    const most = mostWritten === undefined ? "" : `; most-written key: ${mostWritten.key}`;
+    const most = mostWrittenKey ? `; most-written key: ${mostWrittenKey}` : "";
     report.note(path, `${percent}% of the data is history${most}`, "run etcdctl compaction");
   }
 }
 
-/** Cross-checks the key index and its size accounting against the scan. */
-function checkAccounting(mvcc: Mvcc, path: string, scan: RecordScan, report: Report): void {
-  const { keys, liveBytes, historyBytes } = scan.result();
-  const { index, spaceUsage } = mvcc;
-  const pairs = [
-    ["keys", index.liveCount, keys],
-    ["live bytes", spaceUsage.total(Column.LiveBytes), liveBytes],
-    ["history bytes", spaceUsage.total(Column.HistoryBytes), historyBytes],
-  ] as const;
-  for (const [what, indexValue, scanValue] of pairs) {
-    if (indexValue === scanValue) continue;
-    const text = `${what}: the index reports ${indexValue}, but the scan found ${scanValue}`;
-    report.error(path, text, "this is a bug; please report it and keep the file");
-  }
+function prefixSizeOf({ prefix, sums }: PrefixRow): PrefixSize {
+  return {
+    prefix,
+    keys: sums[Column.Keys]!,
+    liveBytes: sums[Column.LiveBytes]!,
+    historyBytes: sums[Column.HistoryBytes]!,
+    records: sums[Column.Keys]! + sums[Column.HistoryRecords]!,
+    tombstones: sums[Column.Tombstones]!,
+  };
 }
 
-class RecordScan {
-  hasOmittedPrefixes = false;
-  readonly #path: string;
-  readonly #report: Report;
-  readonly #view = new KeyValueView();
-  readonly #index: Mvcc["index"] | undefined;
-  // These two are indexed by slot, a key's ID in the index. A Map holds only 2^24 entries.
-  /** Size of the newest record of each live key. */
-  readonly #liveRecordBytes: Uint32Array;
-  readonly #recordCounts: Uint32Array;
-  #mostWritten: DatabaseStats["mostWritten"];
-  readonly #prefixCountsByLevel = new Uint32Array(PREFIX_LEVELS + 1);
-  readonly #prefixSizes = new Map<string, PrefixSize>();
-  #lastRevision = 0;
-  #lastSub = 0;
-  #records = 0;
-  #tombstones = 0;
-
-  /** `mvcc` was loaded from the same file. Without it, no record may be visited. */
-  constructor(path: string, report: Report, mvcc: Mvcc | undefined) {
-    this.#path = path;
-    this.#report = report;
-    this.#index = mvcc?.index;
-    const slotCount = mvcc?.spaceUsage.slotCount ?? 0;
-    this.#liveRecordBytes = new Uint32Array(slotCount);
-    this.#recordCounts = new Uint32Array(slotCount);
-  }
-
-  readonly visit = (
-    main: number,
-    sub: number,
-    tombstone: boolean,
-    bytes: Uint8Array,
-    start: number,
-    end: number,
-  ): boolean => {
-    const view = this.#view;
-    viewKeyValue(bytes, start, end, view);
-    const key = latin1(bytes, view.keyStart, view.keyEnd);
-    // `snapshot restore --bump-revision` writes an empty record, in etcd as well. Like a tombstone,
-    // it has no mod revision to check.
-    this.#check(main, sub, tombstone || end === start, key);
-    this.#records++;
-    if (tombstone) this.#tombstones++;
-    const slot = this.#index!.find(bytes, view.keyStart, view.keyEnd);
-    assert(slot >= 0, "a record's key is not in the index (revision)", main);
-    const records = ++this.#recordCounts[slot]!;
-    if (records > (this.#mostWritten?.records ?? 0)) this.#mostWritten = { key, records };
-    // The record's key in the database is its revision: 17 bytes, plus a marker for a tombstone.
-    const sizeBytes = end - start + (tombstone ? 18 : 17);
-    const previous = this.#liveRecordBytes[slot]!;
-    for (const prefixSize of this.#prefixSizesOf(key)) {
-      prefixSize.records++;
-      prefixSize.liveBytes += (tombstone ? 0 : sizeBytes) - previous;
-      prefixSize.historyBytes += previous + (tombstone ? sizeBytes : 0);
-      prefixSize.keys += (tombstone ? 0 : 1) - (previous > 0 ? 1 : 0);
-    }
-    this.#liveRecordBytes[slot] = tombstone ? 0 : sizeBytes;
+/** Checks that each record is stored under its own revision. The page check covers their order. */
+function checkRecords(store: Store, path: string, report: Report): void {
+  const record = new KeyValueView();
+  new FileRecords(store).scanRecords(1, 0, (main, sub, isTombstone, bytes, start, end) => {
+    viewKeyValue(bytes, start, end, record);
+    const { keyStart, keyEnd, modRevision } = record;
+    // `snapshot restore --bump-revision` writes an empty record, in etcd as well.
+    if (isTombstone || end === start || modRevision === main) return true;
+    const key = latin1(bytes, keyStart, keyEnd);
+    report.corrupted(path, `revision ${main}.${sub} of key ${key} has mod revision ${modRevision}`);
     return true;
-  };
-
-  result() {
-    const all = this.#prefixSizes.get("");
-    const total = (entry: PrefixSize): number => entry.liveBytes + entry.historyBytes;
-    return {
-      revision: this.#lastRevision,
-      keys: all?.keys ?? 0,
-      records: this.#records,
-      tombstones: this.#tombstones,
-      liveBytes: all?.liveBytes ?? 0,
-      historyBytes: all?.historyBytes ?? 0,
-      directories: [...this.#prefixSizes.values()].sort((a, b) => total(b) - total(a)),
-      mostWritten: this.#mostWritten,
-    };
-  }
-
-  #check(main: number, sub: number, lacksModRevision: boolean, key: string): void {
-    const report = this.#report;
-    const at = `revision ${main}.${sub}`;
-    const isOrdered =
-      main > this.#lastRevision || (main === this.#lastRevision && sub > this.#lastSub);
-    if (!isOrdered && this.#records > 0) report.corrupted(this.#path, `${at} is out of order`);
-    if (!lacksModRevision && this.#view.modRevision !== main) {
-      const text = `${at} of key ${key} has mod revision ${this.#view.modRevision}`;
-      report.corrupted(this.#path, text);
-    }
-    this.#lastRevision = main;
-    this.#lastSub = sub;
-  }
-
-  /**
-   * Yields the statistics of the empty prefix and of each of the key's prefixes that end with "/",
-   * up to PREFIX_LEVELS deep.
-   */
-  *#prefixSizesOf(key: string): Iterable<PrefixSize> {
-    let end = 0;
-    for (let level = 0; level <= PREFIX_LEVELS; level++) {
-      const prefix = key.slice(0, end);
-      let prefixSize = this.#prefixSizes.get(prefix);
-      if (prefixSize === undefined) {
-        if (this.#prefixCountsByLevel[level] === MAX_PREFIXES_PER_LEVEL) {
-          this.hasOmittedPrefixes = true;
-          return;
-        }
-        this.#prefixCountsByLevel[level]!++;
-        prefixSize = { prefix, keys: 0, liveBytes: 0, historyBytes: 0, records: 0 };
-        this.#prefixSizes.set(prefix, prefixSize);
-      }
-      yield prefixSize;
-      const slash = key.indexOf("/", end);
-      if (slash < 0) return;
-      end = slash + 1;
-    }
-  }
+  });
 }
 
 // The findings of the inspection.
