@@ -4,6 +4,7 @@
 // DAMAGE_PASTS and DAMAGE_SEEDS set the number of pasts, and of damaged copies of each.
 
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 import { renameSync, rmSync, symlinkSync } from "node:fs";
 import { test } from "node:test";
 import { compareSync } from "bcryptjs";
@@ -16,6 +17,7 @@ import { runEtcdutl } from "../../src/cmd/etcdutl/root.ts";
 import type { Disk, File } from "../../src/io/io.ts";
 import { MemoryDisk } from "../../src/io/memory-disk.ts";
 import { NodeClock } from "../../src/io/node-clock.ts";
+import { NodeDisk } from "../../src/io/node-disk.ts";
 import { attempt, runInSlices, toPromise } from "../../src/io/task.ts";
 import { boot } from "../../src/server/bootstrap/boot.ts";
 import { DRY_RUN_OPTIONS } from "../../src/server/bootstrap/dry-run.ts";
@@ -32,13 +34,14 @@ import { decodeKeyValue } from "../../src/wire/generated/codecs/kv.ts";
 import { decodeLease } from "../../src/wire/generated/codecs/lease.ts";
 import { etcdBinary } from "../../tools/stock.ts";
 import { SimRandom } from "../simulation/sim-random.ts";
-import { type Image, writeImage } from "../support/damage/images.ts";
+import { type Image, readImage, writeImage } from "../support/damage/images.ts";
 import { createPast, type Past } from "../support/damage/past.ts";
 import { FAST_FLAGS } from "../support/damage/writer.ts";
 import { MemoryConsole } from "../support/fake-etcdctl.ts";
 import { ROOT_LOGIN } from "../support/large-fixture.ts";
 import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { freePorts } from "../support/ports.ts";
+import { programPath } from "../support/programs.ts";
 import { scaled, variants } from "../support/scale.ts";
 import { SEED } from "../support/seed.ts";
 import { temporaryDirectory } from "../support/temporary-directory.ts";
@@ -46,6 +49,8 @@ import { temporaryDirectory } from "../support/temporary-directory.ts";
 const PAST_COUNT = Number(process.env["DAMAGE_PASTS"] ?? scaled(2, 40));
 const SEED_COUNT = Number(process.env["DAMAGE_SEEDS"] ?? 25);
 const VERSIONS = variants(["3.6", "3.7", "3.5", "3.5.16", "3.4"] as const, 2);
+/** In these pasts, the revision once went backward. */
+const KEPT_SEEDS = [487177966, 487177974, 487177978];
 const DB = "snap/db";
 /** The most keys that one page holds. */
 const PAGE_KEYS = 12;
@@ -289,8 +294,44 @@ for (const version of VERSIONS) {
   });
 }
 
+test("denied requests stay denied if etcd began a new WAL on a restored database", async () => {
+  const [dataDir, ports] = [`${root}/new-wal`, await freePorts()];
+  const flags = [...FAST_FLAGS, "--snapshot-count=3"];
+  const grantRoot = ({ client: { auth } }: MemberProcess, name: string) => [
+    () => auth.userAdd({ name, password: name }),
+    () => auth.userGrantRole({ user: name, role: "root" }),
+    () => auth.authEnable(),
+  ];
+  const first = await MemberProcess.start(etcdBinary("3.6"), `${dataDir}-old`, ports, flags);
+  await first.client.kv.put({ key: Buffer.from("key") });
+  for (const request of grantRoot(first, "root")) await request();
+  await first.stop();
+  const restore = ["snapshot", "restore", `${dataDir}-old/member/${DB}`, "--skip-hash-check"];
+  execFileSync(programPath("etcdutl"), [...restore, `--data-dir=${dataDir}`], { stdio: "pipe" });
+  for (const name of readImage(new NodeDisk(), dataDir).keys())
+    if (name !== DB) rmSync(`${dataDir}/member/${name}`);
+  const second = await MemberProcess.start(etcdBinary("3.6"), dataDir, ports, flags);
+  for (const request of [...grantRoot(second, "intruder"), ...grantRoot(second, "root")])
+    await request().catch(() => {});
+  await second.stop();
+
+  for (const keptBytes of [0, 8192, Infinity]) {
+    const image = readImage(new NodeDisk(), dataDir);
+    const disk = new MemoryDisk();
+    writeImage(disk, "/d", image.set(DB, image.get(DB)!.subarray(0, keptBytes)));
+    const options = { dataDir: "/d", walDir: undefined, bumpRevision: 0, disablesAuth: true };
+    const recovery = new Recovery({ disk, clock, random: new SimRandom(1) }, options);
+    await toPromise(recovery.plan());
+    await toPromise(recovery.run());
+    recovery.close();
+    const { access } = contentsOf(disk.open(`/d/member/${DB}`, { mode: "read" })).state;
+    assert.doesNotMatch(access.users.join(), /intruder/, `${keptBytes} bytes of the database`);
+  }
+});
+
 let foreignBackups = root;
-for (let seed = SEED; seed < SEED + PAST_COUNT; seed++) {
+const freshSeeds = Array.from({ length: PAST_COUNT }, (_, number) => SEED + number);
+for (const seed of new Set([...freshSeeds, ...variants(KEPT_SEEDS, 0)])) {
   test(`past ${seed}`, async (t) => {
     const random = new SimRandom(seed);
     const version = VERSIONS[seed % (VERSIONS.length + 1)];

@@ -55,7 +55,7 @@ import { membersFromWal } from "../snapshots/logged-members.ts";
 import { V2DataError } from "../snapshots/v2-data.ts";
 import { unlessDamaged } from "./inspect/damaged-reads.ts";
 import { type Inspection, inspect } from "./inspect/inspection.ts";
-import { isForeign, type Plan, planFor } from "./judge/plan.ts";
+import { findStrayFile, isForeign, type Plan, planFor } from "./judge/plan.ts";
 import { CONFIRMED } from "./judge/verdict.ts";
 import { copyMemberData, oldDataPath, partialCopyPath } from "./old-data.ts";
 import { rebuild } from "./rebuild/rebuild.ts";
@@ -234,7 +234,7 @@ export class Recovery {
   *#startNewCluster(backend: Backend, findings: Findings): Task<Outcome> {
     const { disk, clock } = this.#deps;
     const { inspection, diagnosis, report, isRepeat } = findings;
-    const { wal, ids, database, entries, committedIndex } = inspection;
+    const { wal, ids, database, entries, committedIndex, records } = inspection;
     const doubts: string[] = [];
     const members = this.#loadMembers(backend, findings, doubts);
     const oldMembers = members.all();
@@ -257,14 +257,13 @@ export class Recovery {
     // A history with gaps must not be readable.
     const hasGaps = report.keys.size > 0 || (report.gaps[0]?.from ?? Infinity) <= revision;
     const { bumpRevision } = this.#options;
-    // Earlier bumps may be lost, so exceed the time in milliseconds by one bump per recovery.
+    // A WAL that reaches back to the cluster's creation shows that there was no earlier bump.
+    const isOriginal = !wal.mayBeRestored && reachFrom(wal, 0) > 0 && !findStrayFile(inspection);
+    const mayHaveLostBumps =
+      report.loss === "most" || (report.facts.history !== CONFIRMED && !isOriginal);
+    // To exceed lost bumps, start from the time in milliseconds, plus one bump per recovery.
     const byClock = Math.ceil(clock.wallMs()) + Math.floor(oldTerm / TERM_BUMP) * bumpRevision;
-    const floor = Math.max(
-      inspection.records.restored?.revision ?? 0,
-      // A restore resets the term, so nothing counts its bumps once the database is gone.
-      report.loss === "most" ? 2 * byClock : 0,
-      report.facts.history !== CONFIRMED ? byClock : 0,
-    );
+    const floor = Math.max(records.restored?.revision ?? 0, mayHaveLostBumps ? byClock : 0);
     const bumped =
       bumpRevision > 0 ? Math.max(revision, floor) + bumpRevision : revision + Number(hasGaps);
     const newRevision = isRepeat ? revision : bumped;

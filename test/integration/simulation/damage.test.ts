@@ -222,7 +222,7 @@ test("with --auto-repair=false, damaged files stay as they are", async () => {
 test("a lost last commit is recovered from the previous one, but not automatically", async () => {
   const outage = new Outage({ size: 1, options: PURGED });
   outage.damage("db-bit", 89);
-  assert.match(await outage.start(), /nothing ties its previous commit/);
+  assert.match(await outage.start(), /the WAL continues from its previous commit/);
   await runRecover(outage.cluster, 1);
   assert.equal(await outage.start(), "serves");
 });

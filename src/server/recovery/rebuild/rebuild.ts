@@ -367,10 +367,16 @@ class Rebuild {
         : yield* runInSlices(clock, compareWithPages(scan, backend));
       return { tie, replayed, overlap };
     });
-    const { comparison, rules, hasChangedUsers, lacksUsers } = replayed;
+    const { comparison, rules, hasChangedUsers, lacksUsers, confirmsUsers } = replayed;
     const isMatch = comparison === "match";
-    // etcd can start a new log on existing data, so even an empty store needs a proof.
-    const hasNoOtherData = pageEvidence(scan).revision <= 1 && this.#donors.size === 0;
+    // etcd can start a new log on existing data, so even an empty store needs a proof. Like etcd,
+    // trust a WAL without a database only until its first snapshot.
+    const hasPast =
+      root?.index || records.lastBackup || records.timeline || wal.snapshots.at(-1)?.index;
+    const hasNoOtherData =
+      pageEvidence(scan).revision <= 1 &&
+      this.#donors.size === 0 &&
+      (confirmsUsers || !(hasPast || database.corruption));
     const isLogBase = commit
       ? tie === "proven" || commit === received
       : isMatch || overlap?.sharedRevision !== 0 || hasNoOtherData;
@@ -396,10 +402,7 @@ class Rebuild {
     const proof = isMatch ? ", which reproduce the database's checksum" : "";
     // A match ties the base to the old file, but no file can vouch for its own previous commit.
     const isConfirmed = isMatch && isLogBase && commit?.path !== database.path && !this.#isRefuted;
-    // Otherwise the base must be the only state that there is. Like etcd, trust a WAL without a
-    // database only until its first snapshot.
-    const hasPast =
-      root?.index || records.lastBackup || records.timeline || wal.snapshots.at(-1)?.index;
+    // Otherwise the base must be the only state that there is.
     const isAlone = commit ? commit === database.commits[0] && wal.holes.length === 0 : !hasPast;
     const isOnlyState = isOwn && this.#donors.size === 0 && (isAlone || isCurrent);
     const fits = tie !== "doubtful" && tie !== "differs";
@@ -418,7 +421,7 @@ class Rebuild {
         access: CONFIRMED,
         rules,
         integrity: unknownIf(isByEtcd, `etcd wrote ${name} without checksums`),
-        history: unknownIf(!isTied, `nothing ties ${name} and the WAL to the other files`),
+        history: unknownIf(!isTied, `nothing proves that the WAL continues from ${name}`),
         continuity: contradictedIf(
           replayed.index < lastIndex,
           `the WAL lacks entry ${replayed.index + 1}`,

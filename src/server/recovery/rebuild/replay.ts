@@ -57,6 +57,8 @@ export interface Replayed {
   readonly hasChangedUsers: boolean;
   /** True if a request was authorized by users that the state never had. */
   readonly lacksUsers: boolean;
+  /** True if a request was authorized at the state's auth revision. */
+  readonly confirmsUsers: boolean;
 }
 
 interface ReplayTarget {
@@ -86,8 +88,8 @@ export function* replay(
   let hasOurRules = hasOurVersion();
   /** The first request that other rules may have applied, unless it has been confirmed since. */
   let doubtful: WalEntry | undefined;
-  const firstAuthRevision = state.authStore.revision;
-  let lacksUsers = false;
+  const { isEnabled: wasEnabled, revision: firstAuthRevision } = state.authStore;
+  let [hasChangedUsers, lacksUsers, confirmsUsers] = [false, false, false];
   let comparison =
     after === witness?.index ? yield* compare(disk, sources, target, witness) : "none";
   // A starting member must keep responding to probes and signals.
@@ -95,9 +97,12 @@ export function* replay(
   for (const entry of readEntries(sources.disk, sources.wal, { after, last })) {
     // The WAL has lost the entries that overwrote this one.
     if (entry.term < backend.term) break;
+    const before = state.authStore.revision;
     const isRejected = yield* applyOffline(state, backend, entry);
     const request = requestOf(entry);
     const { isEnabled, revision } = state.authStore;
+    hasChangedUsers ||= revision !== firstAuthRevision || isEnabled !== wasEnabled;
+    confirmsUsers ||= isEnabled && request?.header?.authRevision === before;
     lacksUsers ||= (request?.header?.authRevision ?? 0) > revision;
     if (request?.authenticate) lacksUsers ||= !state.authStore.user(request.authenticate.name);
     const isRestricted = isEnabled || state.alarms.list(AlarmType.NONE).length > 0;
@@ -129,7 +134,8 @@ export function* replay(
       `an older etcd may have applied the entries from ${doubtful?.index} on differently`,
     ),
     comparison,
-    hasChangedUsers: state.authStore.revision !== firstAuthRevision,
+    hasChangedUsers,
+    confirmsUsers,
     lacksUsers,
   };
 }
