@@ -103,7 +103,7 @@ export const Records: {
   readonly incarnation: LocalRecord<StoredAdmissions>;
   readonly provenance: LocalRecord<StoredProvenance>;
   readonly rebuilds: LocalRecord<readonly number[]>;
-  readonly quarantined: LocalRecord<true>;
+  readonly doubtfulEnd: LocalRecord<true>;
   readonly lostEntries: LocalRecord<number>;
   readonly timeline: LocalRecord<string>;
   readonly lastBackup: LocalRecord<string>;
@@ -203,10 +203,10 @@ export const Records: {
     belongsTo: "directory",
     ifCorrupted: { action: "discard", effect: "the count starts again" },
   },
-  quarantined: {
-    fileName: "quorate-quarantined",
+  doubtfulEnd: {
+    fileName: "quorate-doubtful-end",
     version: 1,
-    description: "The WAL was last opened without a database",
+    description: "The WAL's end awaits a successful scrub",
     belongsTo: "directory",
     ifCorrupted: { action: "assume", value: true, effect: "no rebuild is exact" },
   },

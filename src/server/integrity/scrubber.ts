@@ -55,6 +55,7 @@ interface ScrubberDeps {
   readonly mvcc: Pick<Mvcc, "verifiesRangeReads">;
   /** Time between two passes; 0 disables scrubbing. */
   readonly intervalMs: number;
+  readonly onIntact: () => void;
 }
 
 export class Scrubber {
@@ -156,6 +157,7 @@ export class Scrubber {
       "verified-bytes": result.bytes,
       took: formatDurationMs(tookMs),
     });
+    this.#deps.onIntact();
     return tookMs;
   }
 

@@ -292,8 +292,24 @@ test("undoing a quarantine by hand does not make a recovery exact", async () => 
   cluster.start(1);
   cluster.stop(1);
   disk.rename(`${DATABASE}.corrupted`, DATABASE);
-  assert.match((await runRecover(cluster, 1)).report.reasons.join(), /has run in quarantine/);
+  assert.match((await runRecover(cluster, 1)).report.reasons.join(), /erased signs of lost writes/);
 });
+
+for (const isScrubbed of [false, true]) {
+  test(`a lost segment passes for a crash only after a scrub (scrubbed: ${isScrubbed})`, async () => {
+    const options = { ...SMALL, snapshotCount: 1000, scrubIntervalMs: isScrubbed ? 1000 : 0 };
+    const cluster = TestCluster.started({ size: 1, options });
+    const disk = cluster.diskOf(1);
+    replaceFile(disk, DATABASE, writeTwice(cluster, "k", 80).get(DATABASE)!);
+    disk.remove(segmentsOf(imageOf(disk)).at(-1)!);
+    cluster.checks.beginHistory();
+    cluster.start(1);
+    assert.ok(cluster.awaitReady());
+    writeTwice(cluster, "after", 2);
+    replaceInDatabase(cluster, "<k/0>", "<k/1>");
+    assert.match(await startupError(cluster), isScrubbed ? /^$/ : /erased signs of lost writes/);
+  });
+}
 
 test("truncating the WAL does not make a rebuild exact", async () => {
   const cluster = TestCluster.started({ size: 1, options: SMALL });

@@ -292,7 +292,6 @@ test("the salvage of a damaged member survives a crash at any file operation", a
     file.close();
   }
   const damaged = disk.image();
-  const damagedAtMs = cluster.wallMs;
   for (let call = 1, isDone = false; !isDone; call += scaled(7, 1)) {
     disk.mount(damaged.afterCrash(disk.random, ["kept"]));
     await runRecover(cluster, 1, { onPlanned: () => disk.losePowerAt(call) }).catch((error) => {
@@ -303,9 +302,7 @@ test("the salvage of a damaged member survives a crash at any file operation", a
     await runRecover(cluster, 1);
     const member = startAlone(cluster, 1);
     assert.equal(cluster.read(member, "k"), "v", `call ${call}`);
-    // This damage may hide earlier bumps, so the revision is bumped from the time, and only once.
-    const base = member.status.revision - BUMP;
-    assert.ok(base >= damagedAtMs && base <= cluster.wallMs + 1, `call ${call}: ${base}`);
+    assert.equal(member.status.revision, 2 + BUMP, `call ${call}`);
     cluster.kill(1);
   }
 });

@@ -139,7 +139,7 @@ interface OwnRecords {
   /** What the member had applied when it wrote each record. */
   readonly stamps: readonly Position[];
   readonly acknowledgedIndex: number;
-  readonly wasQuarantined: boolean;
+  readonly hasDoubtfulEnd: boolean;
   readonly restored: { readonly index: number; readonly revision: number } | undefined;
   readonly lastBackup: string | undefined;
   /** Set with continuous backup. */
@@ -402,7 +402,7 @@ function readOwnRecords(records: LocalRecords, ids: Inspection["ids"], wal: WalS
     hasForeign: own.length < all.length,
     stamps: files.flatMap((file) => (file.kind === "valid" && file.stamp) || []),
     acknowledgedIndex: read(Records.lostEntries) ?? 0,
-    wasQuarantined: read(Records.quarantined) === true,
+    hasDoubtfulEnd: read(Records.doubtfulEnd) === true,
     restored: read(Records.restored),
     lastBackup: read(Records.lastBackup),
     timeline: read(Records.timeline),

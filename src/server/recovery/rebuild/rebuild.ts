@@ -121,6 +121,11 @@ function withState(scan: PageScan, intact: PageScan): PageScan {
   return { ...newer, roots: [...later, root], leaves: [...newer.leaves, ...free] };
 }
 
+/** Each remaining entry creates at most one revision. */
+function maxRevisionAfter(state: Pick<Draft, "index" | "revision">, { wal }: Inspection): number {
+  return state.revision + Math.max(0, wal.lastIndex - state.index);
+}
+
 function hasNoData({ wal }: Inspection, { roots, leaves }: PageScan): boolean {
   return wal.runs.length === 0 && !roots[0]?.index && leaves.every(({ page }) => !page);
 }
@@ -155,9 +160,7 @@ class Rebuild {
     const loss = findLoss({ ...inspection, pages: scan });
     const backup = yield* checkArchive(this.#deps, inspection);
     const isEndLost = loss !== undefined || backup.status === "contradicted";
-    // Each remaining entry creates at most one revision.
-    const isBehindPages = ({ index, revision }: Draft): boolean =>
-      revision + Math.max(0, wal.lastIndex - index) < pages.revision;
+    const isBehindPages = (one: Draft) => maxRevisionAfter(one, inspection) < pages.revision;
 
     let draft = yield* this.#replayBestBase(scan, isEndLost);
     const isOutdated =
@@ -189,7 +192,10 @@ class Rebuild {
         isBehindPages(draft),
         `the database's pages have revision ${pages.revision}, which the WAL does not reach`,
       ),
-      unknownIf(inspection.records.wasQuarantined, "the member has run in quarantine"),
+      unknownIf(
+        inspection.records.hasDoubtfulEnd,
+        "a startup may have erased signs of lost writes",
+      ),
       unknownIf(wal.isLastSegmentFull && !isNew, "a later WAL segment may be missing"),
       // A crash alone does not damage a database, so this write may have been acknowledged.
       unknownIf(
@@ -373,13 +379,14 @@ class Rebuild {
     // trust a WAL without a database only until its first snapshot.
     const hasPast =
       root?.index || records.lastBackup || records.timeline || wal.snapshots.at(-1)?.index;
-    const hasNoOtherData =
-      pageEvidence(scan).revision <= 1 &&
-      this.#donors.size === 0 &&
-      (confirmsUsers || !(hasPast || database.corruption));
+    const { revision } = pageEvidence(scan);
+    const explainsPages =
+      revision <= 1
+        ? this.#donors.size === 0
+        : overlap?.sharedRevision !== 0 && revision <= maxRevisionAfter(replayed, inspection);
     const isLogBase = commit
       ? tie === "proven" || commit === received
-      : isMatch || overlap?.sharedRevision !== 0 || hasNoOtherData;
+      : isMatch || (explainsPages && (confirmsUsers || !(hasPast || database.corruption)));
     const seemsToFit =
       isOwn || isMatch || (tie === "agrees" && termAt(wal, index)) || hasNoData(inspection, scan);
     if (!isLogBase && (hasChangedUsers || !seemsToFit))
