@@ -50,8 +50,6 @@ export interface WalTail {
   readonly crc: number;
   /** True if a torn write follows `offset`. */
   readonly torn: boolean;
-  /** True if the segment has no preallocated space left, so a successor may be missing. */
-  readonly isFull: boolean;
 }
 
 /** Controls which entries are loaded into memory. */
@@ -327,8 +325,7 @@ function* readSegments(
       }
       if (number < 2) throw reader.corruptionError(NO_HEADER);
       crc = reader.crc;
-      const { offset } = reader;
-      tail = { segment, offset, crc, torn: status === "torn", isFull: offset >= file.sizeBytes() };
+      tail = { segment, offset: reader.offset, crc, torn: status === "torn" };
     } finally {
       file.close();
     }

@@ -37,7 +37,7 @@ import { findSegment } from "./wal-reader.ts";
 const SLOW_SYNC_MS = 1000;
 
 interface OpenOptions extends WalReadOptions {
-  readonly check?: (contents: WalContents, tail: WalTail) => void;
+  readonly check?: (contents: WalContents) => void;
 }
 
 interface QueuedAppend {
@@ -140,7 +140,7 @@ export class Wal {
       disk.syncDirectory(dirname(directory));
       const { contents, tail } = yield* readLogSteps(disk, directory, from, readOptions);
       yield* checkTail(disk, directory, { tail, lastIndex: contents.lastIndex });
-      readOptions?.check?.(contents, tail);
+      readOptions?.check?.(contents);
       if (tail.torn) repairTail(disk, log, directory, tail);
       for (const name of disk.list(directory)) {
         if (name.endsWith(".tmp")) disk.remove(`${directory}/${name}`);

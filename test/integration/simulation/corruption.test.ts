@@ -430,11 +430,10 @@ test("a quarantined member is live, but neither ready nor healthy", async () => 
 
 test("a single member exits with the remedy if it cannot rebuild, and tries again at startup", () => {
   const cluster = filledCluster(1);
-  cluster.stop(1);
   diskOf(cluster, 1).availableBytes = 10 << 20;
   flipBitIn(diskOf(cluster, 1), VALUE_TO_CORRUPT, 1001);
   assert.throws(() => {
-    cluster.start(1);
+    cluster.member(1).scrubber.start();
     cluster.world.runFor(60_000);
   }, /db.corrupted is corrupted.*disk space.*etcdutl recover/);
   cluster.kill(1);

@@ -289,6 +289,7 @@ test("the salvage of a damaged member survives a crash at any file operation", a
   for (const name of ["snap/db", `wal/${segment}`]) {
     const file = disk.open(`/data/member/${name}`, { mode: "write" });
     file.writeBlocking(new Uint8Array(8192), 0);
+    file.syncBlocking();
     file.close();
   }
   const damaged = disk.image();

@@ -194,7 +194,7 @@ class Rebuild {
       ),
       unknownIf(
         inspection.records.hasDoubtfulEnd,
-        "a startup may have erased signs of lost writes",
+        "no scrub has passed since the last startup, which may have erased signs of lost writes",
       ),
       unknownIf(wal.isLastSegmentFull && !isNew, "a later WAL segment may be missing"),
       // A crash alone does not damage a database, so this write may have been acknowledged.
@@ -383,7 +383,9 @@ class Rebuild {
     const explainsPages =
       revision <= 1
         ? this.#donors.size === 0
-        : overlap?.sharedRevision !== 0 && revision <= maxRevisionAfter(replayed, inspection);
+        : overlap?.sharedRevision !== 0 &&
+          !overlap?.keys.size &&
+          revision <= maxRevisionAfter(replayed, inspection);
     const isLogBase = commit
       ? tie === "proven" || commit === received
       : isMatch || (explainsPages && (confirmsUsers || !(hasPast || database.corruption)));
