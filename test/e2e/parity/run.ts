@@ -38,6 +38,8 @@ import type { Experience, Experiences } from "./verdict.ts";
 const SLOW_SYNC_MS = 600;
 /** The operator acts after a failover would have ended, but well before the faults do. */
 const ACTION_DELAY_MS = 3000;
+/** etcd waits 7 s for open streams. */
+const ETCD_SHUTDOWN_MS = 8000;
 /**
  * The "compact" action keeps the history from this long before the faults. That compacts a slow
  * reader's revision, but not that of a watcher which a hung member disconnects. Such a watcher
@@ -196,8 +198,19 @@ class Run {
     this.#compactRevision = (await cluster.members[episode.leader]!.status()).header!.revision;
     await sleep(RETENTION_MS);
 
+    // etcd keeps voting during its longer shutdown, so a second fault waits for that to end.
+    // Otherwise only Quorate would be without a quorum. Likewise, a second stop is a kill.
+    const { faults } = episode;
+    const first = faults[1] && faults.find(({ kind }) => kind === "graceful stop");
+    const firstRepair = first && (await this.#inject(first));
+    if (first) await sleep(ETCD_SHUTDOWN_MS);
     const faultsEnd = sleep(episode.faultMs);
-    const repairs = await Promise.all(episode.faults.map((fault) => this.#inject(fault)));
+    const repairs = await Promise.all(
+      faults.map((fault) => {
+        if (fault === first) return firstRepair!;
+        return this.#inject(first?.kind === fault.kind ? { ...fault, kind: "kill" } : fault);
+      }),
+    );
     const actions = sleep(ACTION_DELAY_MS).then(() => this.#operate(episode));
     await faultsEnd;
     const repairStartMs = performance.now();
