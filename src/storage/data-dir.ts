@@ -12,9 +12,11 @@
 // files, which are unreadable `.snap` files that were renamed.
 
 import { dirname } from "node:path/posix";
+import { CorruptionError } from "../base/corruption-error.ts";
 import type { Steps } from "../base/job.ts";
 import type { Logger } from "../base/log.ts";
 import type { Disk, Done } from "../io/io.ts";
+import { Records } from "./local-record-table.ts";
 import { LocalRecords } from "./local-records.ts";
 import {
   findBrokenSnapshots,
@@ -25,7 +27,7 @@ import {
   writeSnapshot,
 } from "./snapshot/snapshots.ts";
 import type { V2Membership } from "./snapshot/v2-store.ts";
-import { checkUnlocked } from "./store.ts";
+import { checkUnlocked, type Store } from "./store.ts";
 import { hasWal } from "./wal/segment.ts";
 
 export interface DataDirOptions {
@@ -227,5 +229,24 @@ function probe(disk: Disk, directory: string, errorPrefix: string): void {
   } catch (error) {
     const reason = (error as Error).message;
     throw new Error(`${errorPrefix}: ${reason}`, { cause: error });
+  }
+}
+
+/**
+ * Must precede any change to a stopped member's WAL or database, because a change can erase the
+ * signs of lost writes. Those matter if the database turns out to be damaged, so no rebuild is
+ * exact until a scrub has passed. On a full disk, this verifies the database instead.
+ *
+ * @throws CorruptionError
+ */
+export function recordDoubtfulEnd(
+  records: LocalRecords,
+  database: Pick<Store, "checkIntegrity">,
+): void {
+  try {
+    records.write(Records.doubtfulEnd, true);
+  } catch {
+    const [problem] = database.checkIntegrity();
+    if (problem !== undefined) throw new CorruptionError(problem);
   }
 }

@@ -14,7 +14,7 @@ async function defragment(session: UtlSession, dataDir: string): Promise<void> {
   const describe = (reason: string): string =>
     `Failed to defragment etcd data[${dataDir}] (${reason})`;
   session.checkExists(path, describe);
-  const backend = await session.openToWrite(path);
+  const backend = await session.openToWrite(dataDir);
   try {
     Job.runSync(backend.defragmentOffline());
   } catch (error) {

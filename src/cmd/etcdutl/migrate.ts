@@ -98,7 +98,7 @@ async function migrate(
 ): Promise<void> {
   const path = memberPaths({ dataDir, walDir: undefined }).database;
   session.checkExists(path);
-  const backend = await session.openToWrite(path);
+  const backend = await session.openToWrite(dataDir);
   try {
     const storedVersion = backend.get(Bucket.meta, MetaKey.storageVersion);
     const current = detectStorageVersion(storedVersion, backend.get(Bucket.meta, MetaKey.term));

@@ -7,6 +7,8 @@ import { encodeConsole, lineLogger } from "../../cli/zap.ts";
 import { type Clock, type Disk, delay } from "../../io/io.ts";
 import { Backend } from "../../storage/backend.ts";
 import { openDatabase } from "../../storage/backup/backup.ts";
+import { localRecordsOf, memberPaths, recordDoubtfulEnd } from "../../storage/data-dir.ts";
+import { wasLastAppliedByQuorate } from "../../storage/schema.ts";
 import { DatabaseCorruptedError, DatabaseLockedError, type Store } from "../../storage/store.ts";
 import type { Console } from "../common/console.ts";
 import { Exit } from "../common/exit.ts";
@@ -106,8 +108,10 @@ export class UtlSession {
     }
   }
 
-  /** Opens a database for writing. @throws Exit if it stays locked or is corrupted */
-  async openToWrite(path: string): Promise<Backend> {
+  /** Opens a member's database for writing. @throws Exit if it stays locked or is corrupted */
+  async openToWrite(dataDir: string): Promise<Backend> {
+    const directories = { dataDir, walDir: undefined };
+    const path = memberPaths(directories).database;
     const { disk, clock } = this.deps;
     const common = { disk, clock, path, log: this.log };
     let backend: Backend | undefined;
@@ -121,8 +125,11 @@ export class UtlSession {
           throw error;
         }
       });
+      if (wasLastAppliedByQuorate(backend!))
+        recordDoubtfulEnd(localRecordsOf(disk, directories), backend!);
       return backend!;
     } catch (error) {
+      backend?.close(() => {});
       if (!(error instanceof DatabaseCorruptedError)) throw error;
       throw new Exit(PANIC_EXIT_CODE, `failed to open database: ${error.message}`);
     }

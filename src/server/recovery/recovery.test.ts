@@ -15,9 +15,13 @@ import {
 import { backupOf, restoreMember, runRecover } from "../../../test/simulation/restoring.ts";
 import type { SimFile } from "../../../test/simulation/sim-disk.ts";
 import { TestCluster } from "../../../test/simulation/test-cluster.ts";
+import { MemoryConsole } from "../../../test/support/fake-etcdctl.ts";
 import { overrideLimits } from "../../../test/support/override-limits.ts";
 import { InvariantError } from "../../base/assert.ts";
 import { reportText } from "../../cmd/etcdutl/recovery-report.ts";
+import { runEtcdutl } from "../../cmd/etcdutl/root.ts";
+import { MemoryDisk } from "../../io/memory-disk.ts";
+import { NodeClock } from "../../io/node-clock.ts";
 import { encodeAuthUserGrantRoleRequest } from "../../wire/generated/messages/rpc-auth.ts";
 import { encodePutRequest } from "../../wire/generated/messages/rpc-kv.ts";
 import { Paths } from "../../wire/generated/services.ts";
@@ -310,6 +314,18 @@ for (const isScrubbed of [false, true]) {
     assert.match(await startupError(cluster), isScrubbed ? /^$/ : /erased signs of lost writes/);
   });
 }
+
+test("an offline defragmentation of a damaged database does not make a rebuild exact", async () => {
+  const cluster = TestCluster.started({ size: 1 });
+  writeTwice(cluster, "k", 2);
+  replaceInDatabase(cluster, "<k/0>", "<k/1>");
+  const disk = new MemoryDisk();
+  disk.overlay(cluster.diskOf(1), "/data");
+  const deps = { disk, clock: new NodeClock(), console: new MemoryConsole() };
+  assert.equal(await runEtcdutl(["defrag", "--data-dir=/data"], deps), 0);
+  await runEtcdutl(["doctor", "/data"], deps);
+  assert.match(`${deps.console.output}`, /erased signs of lost writes/);
+});
 
 test("truncating the WAL does not make a rebuild exact", async () => {
   const cluster = TestCluster.started({ size: 1, options: SMALL });

@@ -194,7 +194,7 @@ class Rebuild {
       ),
       unknownIf(
         inspection.records.hasDoubtfulEnd,
-        "no scrub has passed since the last startup, which may have erased signs of lost writes",
+        "no scrub has passed since the files were last opened, which may have erased signs of lost writes",
       ),
       unknownIf(wal.isLastSegmentFull && !isNew, "a later WAL segment may be missing"),
       // A crash alone does not damage a database, so this write may have been acknowledged.
