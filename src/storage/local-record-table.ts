@@ -214,7 +214,7 @@ export const Records: {
     fileName: "quorate-lost-entries",
     version: 1,
     description:
-      "[An index that the member had acknowledged, but its WAL lacks](integrity.md#damaged-files)",
+      "[An index that the member has acknowledged, which its WAL needs](integrity.md#damaged-files)",
     belongsTo: "history",
     ifCorrupted: {
       action: "assume",

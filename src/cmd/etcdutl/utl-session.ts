@@ -8,7 +8,6 @@ import { type Clock, type Disk, delay } from "../../io/io.ts";
 import { Backend } from "../../storage/backend.ts";
 import { openDatabase } from "../../storage/backup/backup.ts";
 import { localRecordsOf, memberPaths, recordDoubtfulEnd } from "../../storage/data-dir.ts";
-import { wasLastAppliedByQuorate } from "../../storage/schema.ts";
 import { DatabaseCorruptedError, DatabaseLockedError, type Store } from "../../storage/store.ts";
 import type { Console } from "../common/console.ts";
 import { Exit } from "../common/exit.ts";
@@ -125,8 +124,7 @@ export class UtlSession {
           throw error;
         }
       });
-      if (wasLastAppliedByQuorate(backend!))
-        recordDoubtfulEnd(localRecordsOf(disk, directories), backend!);
+      recordDoubtfulEnd(localRecordsOf(disk, directories), backend!);
       return backend!;
     } catch (error) {
       backend?.close(() => {});

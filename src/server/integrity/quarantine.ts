@@ -24,6 +24,8 @@ import { nextIteration, sleep, type Task, TaskScope } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
+import { Records } from "../../storage/local-record-table.ts";
+import { catchError } from "../backup/backup-store.ts";
 
 /**
  * The number of ticks for which a former leader keeps forwarding the proposals that followers still
@@ -34,10 +36,10 @@ const FORWARDING_TICKS = 2;
 interface QuarantineDeps {
   readonly clock: Clock;
   /** After `resign`, the member steps down if it leads, and never becomes the leader again. */
-  readonly raft: Pick<Raft, "isLeader" | "resign">;
+  readonly raft: Pick<Raft, "isLeader" | "resign" | "isEntryDurable">;
   /** Returns the voter that should succeed this leader, if there is one. */
   readonly successor: () => bigint | undefined;
-  readonly backend: Pick<Backend, "freeze">;
+  readonly backend: Pick<Backend, "freeze" | "appliedIndex" | "term">;
   readonly dataDir: DataDir;
   readonly tickMs: number;
   readonly options: { readonly autoRepair?: boolean | undefined };
@@ -81,6 +83,7 @@ export class Quarantine {
       fatal(error);
       return;
     }
+    if (this.phase === undefined) this.#recordPosition();
     if (!this.isEnabled) {
       backend.freeze();
       fatal(error);
@@ -101,6 +104,14 @@ export class Quarantine {
       return;
     }
     this.#tasks.spawn("quarantine", this.#restartAsFollower(wasLeader));
+  }
+
+  /** Whatever has damaged the database may also have set the WAL back, which only we would know. */
+  #recordPosition(): void {
+    const { raft, backend, dataDir } = this.#deps;
+    if (!raft.isEntryDurable(backend.appliedIndex, backend.term)) return;
+    // A full disk must not keep the member in service.
+    catchError(() => dataDir.records.write(Records.lostEntries, backend.appliedIndex));
   }
 
   /** Called at shutdown, which makes a pending restart unnecessary. */

@@ -18,6 +18,7 @@ import { TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { MemoryConsole } from "../../../test/support/fake-etcdctl.ts";
 import { overrideLimits } from "../../../test/support/override-limits.ts";
 import { InvariantError } from "../../base/assert.ts";
+import { CorruptionError } from "../../base/corruption-error.ts";
 import { reportText } from "../../cmd/etcdutl/recovery-report.ts";
 import { runEtcdutl } from "../../cmd/etcdutl/root.ts";
 import { MemoryDisk } from "../../io/memory-disk.ts";
@@ -324,7 +325,22 @@ test("an offline defragmentation of a damaged database does not make a rebuild e
   const deps = { disk, clock: new NodeClock(), console: new MemoryConsole() };
   assert.equal(await runEtcdutl(["defrag", "--data-dir=/data"], deps), 0);
   await runEtcdutl(["doctor", "/data"], deps);
-  assert.match(`${deps.console.output}`, /erased signs of lost writes/);
+  assert.match(`${deps.console.output}`, /quorate-doubtful-end.*cannot be rebuilt/s);
+});
+
+test("a member whose files were set back while it ran remembers what it had applied", async () => {
+  const cluster = TestCluster.started({ size: 1 });
+  const disk = cluster.diskOf(1);
+  write(cluster, "k", 2);
+  cluster.world.runFor(6000);
+  const early = imageOf(disk);
+  write(cluster, "later", 2);
+  cluster.member(1).backend.reportCorruption(new CorruptionError("injected"));
+  cluster.kill(1);
+  disk.remove(`${DATABASE}.corrupted`);
+  writeImage(disk, early);
+  replaceInDatabase(cluster, "<k/0>", "<k/1>");
+  assert.match(await startupError(cluster), /has lost log entries/);
 });
 
 test("truncating the WAL does not make a rebuild exact", async () => {
