@@ -387,7 +387,8 @@ export class Recovery {
     // The lock stays with the file, so that no member starts once it has become the database.
     this.#locks.push(disk.open(receivedPath, { mode: "read" }));
     this.#locks.at(-1)!.tryLock("exclusive");
-    // This also syncs the directory.
+    // A .snap file without its database would pass for a sign of lost entries.
+    disk.syncDirectory(snap);
     yield* finish((done) => writeSnapshot(disk, snap, snapshot, membership, done));
     // As after --force-new-cluster, backups need a new timeline, and an eviction is void.
     // `lastBackup` goes first, because its absence makes a repeated run read both from the copy.
