@@ -379,8 +379,8 @@ class NodeFile extends FileReader implements File {
   /** Does not recurse through `prefetch`, which `TrackedDisk` replaces to count operations. */
   #prefetchFrom(position: number, lengthBytes: number, done: () => void): void {
     this.#inFlight++;
-    const length = Math.min(lengthBytes, PREFETCH_SCRATCH_BYTES);
     prefetchScratch ??= new Uint8Array(PREFETCH_SCRATCH_BYTES);
+    const length = Math.min(lengthBytes, prefetchScratch.length);
     fs.read(this.#descriptor, prefetchScratch, 0, length, position, (error, count) => {
       this.#inFlight--;
       if (error === null && count > 0 && count < lengthBytes) {
