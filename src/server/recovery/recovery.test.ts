@@ -352,7 +352,7 @@ test("truncating the WAL does not make a rebuild exact", async () => {
   assert.match(await startupError(cluster), /the WAL was truncated/);
 });
 
-for (const name of ["snap/db.bak", "quorate-last-backup"]) {
+for (const name of ["snap/db.bak", "quorate-last-backup", "quorate-lost-entries.tmp"]) {
   test(`a file that is not understood prevents an automatic rebuild: ${name}`, async () => {
     const cluster = TestCluster.started({ size: 1 });
     writeTwice(cluster, "k", 2);
