@@ -343,6 +343,26 @@ test("a member whose files were set back while it ran remembers what it had appl
   assert.match(await startupError(cluster), /has lost log entries/);
 });
 
+test("a survivor is told that the others have backed up later writes", async () => {
+  const cluster = TestCluster.started({ size: 3, archive: true });
+  write(cluster, "k", 2);
+  cluster.archive.awaitArchived();
+  cluster.stop(1);
+  cluster.world.runFor(6000);
+  write(cluster, "later", 2);
+  cluster.world.runFor(60_000);
+  const { report } = await runRecover(cluster, 1);
+  assert.match(report.reasons.join(), /another member's continuous backup is ahead/);
+});
+
+test("a survivor's users may be outdated even if the result is exact", async () => {
+  const cluster = TestCluster.started({ size: 3, auth: true });
+  cluster.world.runFor(6000);
+  cluster.stop(1);
+  const { report } = await runRecover(cluster, 1);
+  assert.deepEqual([report.verdict, report.access.status], ["exact", "unknown"]);
+});
+
 test("truncating the WAL does not make a rebuild exact", async () => {
   const cluster = TestCluster.started({ size: 1, options: SMALL });
   const disk = cluster.diskOf(1);

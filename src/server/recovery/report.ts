@@ -66,7 +66,7 @@ export function reportOn(
 }
 
 function describe(rebuilt: Rebuilt, state: State): RecoveryReport {
-  const { mvcc, authStore } = state;
+  const { mvcc, authStore, members } = state;
   const { facts, doubts, revision, hasCurrentPages } = rebuilt;
   const judgment = judge(facts);
   assert(
@@ -99,7 +99,8 @@ function describe(rebuilt: Rebuilt, state: State): RecoveryReport {
   }
   // Authentication may also have been set up in the part that is lost.
   const mayHaveUsers = authStore.revision > 1 || facts.history !== CONFIRMED || isEndOpen;
-  const isUnsure = mayHaveUsers && judgment.verdict !== "exact";
+  // Exact refers to this member's files, and the others may have continued without it.
+  const isUnsure = mayHaveUsers && (judgment.verdict !== "exact" || members.all().length > 1);
   return {
     ...rebuilt,
     ...judgment,

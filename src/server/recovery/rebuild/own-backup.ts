@@ -27,7 +27,7 @@ const BACKUP_STALL_MS = 300_000;
 const LISTING_TIMEOUT_MS = 20_000;
 const NO_BACKUP = "the destination has no backup of this history";
 
-/** Compares the WAL's end with what this member has backed up. */
+/** Compares the WAL's end with what the cluster has backed up. */
 export function* checkArchive(deps: RebuildDeps, inspection: Inspection): Task<Fact> {
   const { records, ids, wal } = inspection;
   const { timeline, lastBackup } = records;
@@ -50,12 +50,19 @@ export function* checkArchive(deps: RebuildDeps, inspection: Inspection): Task<F
   // Other backups have no index in this log, but their names sort by time and have a revision.
   const lastRevision = current?.backups.find(({ name }) => name === lastName)?.revision ?? Infinity;
   const later = listed
-    .flatMap((one) => one.backups.filter(({ base }) => !base || one !== current))
-    .find((backup) => isOwn(backup) && (backup.name > lastName || backup.revision > lastRevision));
+    .filter(({ clusterId }) => clusterId === ids?.clusterId.toString(16))
+    .flatMap((one) =>
+      one.backups.filter(({ base }) => !base || one !== current || base.index > wal.lastIndex),
+    )
+    .find((backup) => backup.name > lastName || backup.revision > lastRevision);
   return weakest(
     contradictedIf(
       index > wal.lastIndex,
       `the WAL has lost entry ${index}, which is in the continuous backup`,
+    ),
+    unknownIf(
+      current?.runs.some(({ toIndex }) => toIndex > wal.lastIndex),
+      "another member's continuous backup is ahead of the WAL, so consider restoring it instead",
     ),
     unknownIf(later, `the backup ${later?.name} may be ahead of the WAL`),
   );
