@@ -37,7 +37,7 @@ export function reportText(report: RecoveryReport, next: string, maxLines: numbe
   const accessReason = access.status === "confirmed" ? undefined : access.reason;
   const auth = report.isAuthEnabled
     ? "stays enabled"
-    : "will be disabled, so clients need no password";
+    : "is disabled in this data, so clients need no password";
   const lines = [
     ...(accessReason ? [`CHECK THE USERS AND ROLES before clients connect: ${accessReason}.`] : []),
     `Result: ${verdict.toUpperCase()}. ${countOf(total, "key")} can be recovered.`,
@@ -51,7 +51,7 @@ export function reportText(report: RecoveryReport, next: string, maxLines: numbe
           `${numberText(count).padStart(9)}  ${prefix ? quote(latin1Bytes(prefix)) : "(other)"}`,
       ),
     ),
-    ...(report.isAuthEnabled || verdict !== "exact" ? [`Authentication ${auth}.`] : []),
+    `Authentication ${auth}.`,
     ...list(
       "Why the result is not exact:",
       report.reasons.filter((reason) => reason !== accessReason),

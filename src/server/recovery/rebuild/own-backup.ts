@@ -47,14 +47,14 @@ export function* checkArchive(deps: RebuildDeps, inspection: Inspection): Task<F
     memberId === ids?.memberId.toString(16);
   const ends = current?.runs.filter(isOwn).map(({ toIndex }) => toIndex) ?? [];
   const index = maxOf(ends, current?.backups.findLast(isOwn)?.index ?? 0);
-  // Other backups have no index in this log, but their names sort by time and have a revision.
-  const lastRevision = current?.backups.find(({ name }) => name === lastName)?.revision ?? Infinity;
+  // Other backups have no index in this log, but their names have a time and a revision.
+  const last = current?.backups.find(({ name }) => name === lastName);
   const later = listed
     .filter(({ clusterId }) => clusterId === ids?.clusterId.toString(16))
     .flatMap((one) =>
       one.backups.filter(({ base }) => !base || one !== current || base.index > wal.lastIndex),
     )
-    .find((backup) => backup.name > lastName || backup.revision > lastRevision);
+    .findLast(({ unixMs, revision }) => !last || unixMs > last.unixMs || revision > last.revision);
   return weakest(
     contradictedIf(
       index > wal.lastIndex,
