@@ -347,12 +347,19 @@ test("a survivor is told that the others have backed up later writes", async () 
   const cluster = TestCluster.started({ size: 3, archive: true });
   write(cluster, "k", 2);
   cluster.archive.awaitArchived();
-  cluster.stop(1);
+  // The survivor's log is the longest, but its end was never committed.
+  const { number } = cluster.nodes.find(({ member }) => member === cluster.leader)!;
+  const others = [1, 2, 3].filter((other) => other !== number);
+  for (const other of others) cluster.kill(other);
+  for (let at = 0; at < 40; at++) cluster.put(cluster.member(number), "k", "uncommitted");
+  cluster.world.runFor(20_000);
+  cluster.kill(number);
+  for (const other of others) cluster.start(other);
   cluster.world.runFor(6000);
   write(cluster, "later", 2);
   cluster.world.runFor(60_000);
-  const { report } = await runRecover(cluster, 1);
-  assert.match(report.reasons.join(), /another member's continuous backup is ahead/);
+  const { report } = await runRecover(cluster, number);
+  assert.match(report.reasons.join(), /another member's continuous backup may be ahead/);
 });
 
 test("a survivor's users may be outdated even if the result is exact", async () => {

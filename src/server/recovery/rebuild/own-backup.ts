@@ -47,12 +47,14 @@ export function* checkArchive(deps: RebuildDeps, inspection: Inspection): Task<F
     memberId === ids?.memberId.toString(16);
   const ends = current?.runs.filter(isOwn).map(({ toIndex }) => toIndex) ?? [];
   const index = maxOf(ends, current?.backups.findLast(isOwn)?.index ?? 0);
+  // Another leader may have overwritten the entries that are not known to be committed.
+  const knownIndex = Math.max(index, inspection.committedIndex, inspection.settledIndex);
   // Other backups have no index in this log, but their names have a time and a revision.
   const last = current?.backups.find(({ name }) => name === lastName);
   const later = listed
     .filter(({ clusterId }) => clusterId === ids?.clusterId.toString(16))
     .flatMap((one) =>
-      one.backups.filter(({ base }) => !base || one !== current || base.index > wal.lastIndex),
+      one.backups.filter(({ base }) => !base || one !== current || base.index > knownIndex),
     )
     .findLast(({ unixMs, revision }) => !last || unixMs > last.unixMs || revision > last.revision);
   return weakest(
@@ -61,8 +63,8 @@ export function* checkArchive(deps: RebuildDeps, inspection: Inspection): Task<F
       `the WAL has lost entry ${index}, which is in the continuous backup`,
     ),
     unknownIf(
-      current?.runs.some(({ toIndex }) => toIndex > wal.lastIndex),
-      "another member's continuous backup is ahead of the WAL, so consider restoring it instead",
+      current?.runs.some(({ toIndex }) => toIndex > knownIndex),
+      "another member's continuous backup may be ahead of the WAL, so consider restoring it instead",
     ),
     unknownIf(later, `the backup ${later?.name} may be ahead of the WAL`),
   );
