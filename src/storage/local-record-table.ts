@@ -107,6 +107,7 @@ export const Records: {
   readonly lostEntries: LocalRecord<number>;
   readonly timeline: LocalRecord<string>;
   readonly lastBackup: LocalRecord<string>;
+  readonly destination: LocalRecord<string>;
 } = {
   join: {
     fileName: "quorate-join",
@@ -238,6 +239,13 @@ export const Records: {
     description: "[The last backup that was taken from this database](backup.md)",
     belongsTo: "database",
     ifCorrupted: { action: "discard", effect: "the member takes a new full backup" },
+  },
+  destination: {
+    fileName: "quorate-destination",
+    version: 1,
+    description: "`--backup-dir`, for recovery",
+    belongsTo: "directory",
+    ifCorrupted: { action: "discard", effect: "startup rewrites it" },
   },
 };
 

@@ -399,6 +399,7 @@ export class Recovery {
     replaceWal(disk, wal, { metadata, hardState, snapshot });
 
     records.reset("history");
+    records.remove(Records.destination);
     records.attach(
       { clusterId, memberId, lastIndex: index, durableIndex: () => index },
       silentLogger,

@@ -249,6 +249,7 @@ test("a later periodic backup reveals that the directory was set back", async ()
   cluster.diskOf(1).remove("/data/member/quorate-last-backup");
   replaceInDatabase(cluster, "<k/0>", "<k/1>");
   assert.match(await startupError(cluster), /the backup \S+ may be ahead/);
+  assert.notEqual((await runRecover(cluster, 1)).report.facts.backup.status, "confirmed");
 });
 
 test("a snapshot is accepted if nothing is left to compare it with", async () => {

@@ -86,6 +86,7 @@ export const SAMPLE_RECORDS: {
   incarnation: { unverified: [ID], excluded: [2n], removalIndex: 6, tokens: ["ab".repeat(16)] },
   provenance: { copies: [[ID, 7]], disputes: [[2n, 8]], isLost: false },
   rebuilds: [1_800_000_000_000],
+  destination: "/backups",
   doubtfulEnd: true,
   lostEntries: 12,
   timeline: "5f0c2a91be47",

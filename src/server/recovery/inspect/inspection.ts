@@ -143,7 +143,9 @@ interface OwnRecords {
   readonly acknowledgedIndex: number;
   readonly hasDoubtfulEnd: boolean;
   readonly restored: { readonly index: number; readonly revision: number } | undefined;
+  /** Empty if backups are configured, but none is recorded. */
   readonly lastBackup: string | undefined;
+  readonly destination: string | undefined;
   /** Set with continuous backup. */
   readonly timeline: string | undefined;
 }
@@ -399,6 +401,7 @@ function readOwnRecords(records: LocalRecords, ids: Inspection["ids"], wal: WalS
   );
   const read = <Value>(record: LocalRecord<Value>) =>
     own.includes(record) ? records.read(record) : undefined;
+  const destination = read(Records.destination);
   const files = own.map((record) => records.inspect(record));
   return {
     hasForeign: own.length < all.length,
@@ -406,7 +409,8 @@ function readOwnRecords(records: LocalRecords, ids: Inspection["ids"], wal: WalS
     acknowledgedIndex: read(Records.lostEntries) ?? 0,
     hasDoubtfulEnd: read(Records.doubtfulEnd) === true,
     restored: read(Records.restored),
-    lastBackup: read(Records.lastBackup),
+    lastBackup: read(Records.lastBackup) ?? (destination && ""),
+    destination,
     timeline: read(Records.timeline),
   };
 }

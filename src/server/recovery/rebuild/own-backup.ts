@@ -119,7 +119,7 @@ export function* fetchOwnBackup(deps: RebuildDeps, inspection: Inspection, path:
 /** Runs `use` on the destination. @throws Error if it makes no progress for `stallMs` */
 function* withBackups<Result>(
   deps: RebuildDeps,
-  { records: { lastBackup } }: Inspection,
+  { records: { lastBackup, destination } }: Inspection,
   stallMs: number,
   use: (reading: Pick<ReplayDeps, "source" | "onProgress">) => Promise<Result>,
 ): Task<Result> {
@@ -141,7 +141,7 @@ function* withBackups<Result>(
   const work = waitFor<Result>((resume) => {
     // The task must not resume inside the promise, which would swallow a failed assertion.
     const settle = (result: Result | Error): void => clock.setImmediate(() => resume(result));
-    openBackups(lastBackup && dirname(lastBackup))
+    openBackups(destination ?? (lastBackup && dirname(lastBackup)))
       .then((source) => use({ source: abortable(source, controller.signal), onProgress }))
       .then(settle, settle);
   });
