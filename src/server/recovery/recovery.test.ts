@@ -246,9 +246,11 @@ test("a later periodic backup reveals that the directory was set back", async ()
   });
   cluster.stop(1);
   writeImage(cluster.diskOf(1), early!);
-  cluster.diskOf(1).remove("/data/member/quorate-last-backup");
   replaceInDatabase(cluster, "<k/0>", "<k/1>");
   assert.match(await startupError(cluster), /the backup \S+ may be ahead/);
+  cluster.diskOf(1).remove("/data/member/quorate-last-backup");
+  files.clear();
+  assert.match(await startupError(cluster), /backup could not be checked/);
   assert.notEqual((await runRecover(cluster, 1)).report.facts.backup.status, "confirmed");
 });
 

@@ -401,7 +401,7 @@ function readOwnRecords(records: LocalRecords, ids: Inspection["ids"], wal: WalS
   );
   const read = <Value>(record: LocalRecord<Value>) =>
     own.includes(record) ? records.read(record) : undefined;
-  const destination = read(Records.destination);
+  const destination = records.read(Records.destination);
   const files = own.map((record) => records.inspect(record));
   return {
     hasForeign: own.length < all.length,

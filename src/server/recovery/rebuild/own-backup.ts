@@ -25,7 +25,7 @@ import type { RebuildDeps } from "./scratch.ts";
  */
 const BACKUP_STALL_MS = 300_000;
 const LISTING_TIMEOUT_MS = 20_000;
-const NO_BACKUP = "the destination has no backup of this history";
+const NO_BACKUP = "the destination has no backup that is known to be of this history";
 
 /** Compares the WAL's end with what the cluster has backed up. */
 export function* checkArchive(deps: RebuildDeps, inspection: Inspection): Task<Fact> {
@@ -42,28 +42,38 @@ export function* checkArchive(deps: RebuildDeps, inspection: Inspection): Task<F
   const current = listed.find(({ id, backups }) =>
     timeline ? id === timeline : backups.some(({ name }) => name === lastName),
   );
-  if (!current && (timeline !== undefined || lastName !== "")) return unchecked(NO_BACKUP);
+  // An unmounted volume looks like an empty destination.
+  if (current === undefined) return unchecked(NO_BACKUP);
   const isOwn = ({ memberId }: { memberId: string }): boolean =>
     memberId === ids?.memberId.toString(16);
-  const ends = current?.runs.filter(isOwn).map(({ toIndex }) => toIndex) ?? [];
-  const index = maxOf(ends, current?.backups.findLast(isOwn)?.index ?? 0);
+  const ends = current.runs.filter(isOwn).map(({ toIndex }) => toIndex);
+  const index = maxOf(ends, current.backups.findLast(isOwn)?.index ?? 0);
   // Another leader may have overwritten the entries that are not known to be committed.
   const knownIndex = Math.max(index, inspection.committedIndex, inspection.settledIndex);
   // Other backups have no index in this log, but their names have a time and a revision.
-  const last = current?.backups.find(({ name }) => name === lastName);
-  const later = listed
-    .filter(({ clusterId }) => clusterId === ids?.clusterId.toString(16))
-    .flatMap((one) =>
-      one.backups.filter(({ base }) => !base || one !== current || base.index > knownIndex),
-    )
-    .findLast(({ unixMs, revision }) => !last || unixMs > last.unixMs || revision > last.revision);
+  const last = current.backups.find(({ name }) => name === lastName);
+  const isLater = (unixMs: number, revision: number): boolean =>
+    !last || unixMs >= last.unixMs || revision > last.revision;
+  const timelines = listed.filter(({ clusterId }) => clusterId === current.clusterId);
+  const later = timelines
+    .flatMap(({ backups }) => backups)
+    .findLast(({ name, base, unixMs, revision }) =>
+      base?.timeline === current.id
+        ? base.index > knownIndex
+        : name !== lastName && isLater(unixMs, revision),
+    );
+  const hasLaterRun = timelines.some((one) =>
+    one.runs.some(({ toIndex, toMs, revision }) =>
+      one === current ? toIndex > knownIndex : isLater(toMs || Infinity, revision),
+    ),
+  );
   return weakest(
     contradictedIf(
       index > wal.lastIndex,
       `the WAL has lost entry ${index}, which is in the continuous backup`,
     ),
     unknownIf(
-      current?.runs.some(({ toIndex }) => toIndex > knownIndex),
+      hasLaterRun,
       "another member's continuous backup may be ahead of the WAL, so consider restoring it instead",
     ),
     unknownIf(later, `the backup ${later?.name} may be ahead of the WAL`),
