@@ -242,7 +242,8 @@ test("a later periodic backup reveals that the directory was set back", async ()
     const { size } = files;
     cluster.world.runFor(70_000);
     assert.ok(files.size > size);
-    return imageOf(cluster.diskOf(1));
+    const record = "/data/member/quorate-last-backup";
+    return imageOf(cluster.diskOf(1)).set(record, Buffer.from(readFile(cluster.diskOf(1), record)));
   });
   cluster.stop(1);
   writeImage(cluster.diskOf(1), early!);

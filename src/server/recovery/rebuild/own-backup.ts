@@ -25,7 +25,7 @@ import type { RebuildDeps } from "./scratch.ts";
  */
 const BACKUP_STALL_MS = 300_000;
 const LISTING_TIMEOUT_MS = 20_000;
-const NO_BACKUP = "the destination has no backup that is known to be of this history";
+const NO_BACKUP = "the destination has no backup of this history";
 
 /** Compares the WAL's end with what the cluster has backed up. */
 export function* checkArchive(deps: RebuildDeps, inspection: Inspection): Task<Fact> {
@@ -43,7 +43,8 @@ export function* checkArchive(deps: RebuildDeps, inspection: Inspection): Task<F
     timeline ? id === timeline : backups.some(({ name }) => name === lastName),
   );
   // An unmounted volume looks like an empty destination.
-  if (current === undefined) return unchecked(NO_BACKUP);
+  if (current === undefined)
+    return unchecked(lastName ? NO_BACKUP : "no local record names one, so they may be ahead");
   const isOwn = ({ memberId }: { memberId: string }): boolean =>
     memberId === ids?.memberId.toString(16);
   const ends = current.runs.filter(isOwn).map(({ toIndex }) => toIndex);
