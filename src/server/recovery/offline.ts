@@ -56,7 +56,7 @@ import { V2DataError } from "../snapshots/v2-data.ts";
 import { unlessDamaged } from "./inspect/damaged-reads.ts";
 import { type Inspection, inspect } from "./inspect/inspection.ts";
 import { findStrayFile, isForeign, type Plan, planFor } from "./judge/plan.ts";
-import { CONFIRMED } from "./judge/verdict.ts";
+import { CONFIRMED, judge } from "./judge/verdict.ts";
 import { copyMemberData, oldDataPath, partialCopyPath } from "./old-data.ts";
 import { rebuild } from "./rebuild/rebuild.ts";
 import { otherHistoryError } from "./rebuild/salvage.ts";
@@ -315,7 +315,9 @@ export class Recovery {
     const { v2Keys } = inspection;
     const members = new Members(backend, { maxLearners: Infinity, serverVersion: ETCD_VERSION });
     members.restore();
-    if (inspection.database.commits[0]?.hasChecksums && report.verdict === "exact") return members;
+    // A lost end does not affect the members as of the last entry.
+    const { verdict } = judge({ ...report.facts, end: CONFIRMED, backup: CONFIRMED });
+    if (inspection.database.commits[0]?.hasChecksums && verdict === "exact") return members;
     const snapDirectory = this.#paths.snap;
     const snapshot = inspection.wal.snapshots.at(-1) ?? { index: 0 };
     const replay = { snapDirectory, snapshot, appliedIndex: report.index, maxLearners: Infinity };

@@ -366,12 +366,12 @@ test("a survivor is told that the others have backed up later writes", async () 
   assert.match(report.reasons.join(), /another member's continuous backup may be ahead/);
 });
 
-test("a survivor's users may be outdated even if the result is exact", async () => {
+test("a survivor cannot prove that its data and its users are current", async () => {
   const cluster = TestCluster.started({ size: 3, auth: true });
   cluster.world.runFor(6000);
   cluster.stop(1);
   const { report } = await runRecover(cluster, 1);
-  assert.deepEqual([report.verdict, report.access.status], ["exact", "unknown"]);
+  assert.deepEqual([report.verdict, report.access.status], ["unverified", "unknown"]);
 });
 
 test("truncating the WAL does not make a rebuild exact", async () => {

@@ -66,7 +66,7 @@ export function reportOn(
 }
 
 function describe(rebuilt: Rebuilt, state: State): RecoveryReport {
-  const { mvcc, authStore, members } = state;
+  const { mvcc, authStore } = state;
   const { facts, doubts, revision, hasCurrentPages } = rebuilt;
   const judgment = judge(facts);
   assert(
@@ -99,8 +99,7 @@ function describe(rebuilt: Rebuilt, state: State): RecoveryReport {
   }
   // Authentication may also have been set up in the part that is lost.
   const mayHaveUsers = authStore.revision > 1 || facts.history !== CONFIRMED || isEndOpen;
-  // Exact refers to this member's files, and the others may have continued without it.
-  const isUnsure = mayHaveUsers && (judgment.verdict !== "exact" || members.all().length > 1);
+  const isUnsure = mayHaveUsers && judgment.verdict !== "exact";
   return {
     ...rebuilt,
     ...judgment,

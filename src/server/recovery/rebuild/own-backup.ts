@@ -42,8 +42,9 @@ export function* checkArchive(deps: RebuildDeps, inspection: Inspection): Task<F
   const current = listed.find(({ id, backups }) =>
     timeline ? id === timeline : backups.some(({ name }) => name === lastName),
   );
+  const last = current?.backups.find(({ name }) => name === lastName);
   // An unmounted volume looks like an empty destination.
-  if (current === undefined)
+  if (!current || !last)
     return unchecked(lastName ? NO_BACKUP : "no local record names one, so they may be ahead");
   const isOwn = ({ memberId }: { memberId: string }): boolean =>
     memberId === ids?.memberId.toString(16);
@@ -52,9 +53,8 @@ export function* checkArchive(deps: RebuildDeps, inspection: Inspection): Task<F
   // Another leader may have overwritten the entries that are not known to be committed.
   const knownIndex = Math.max(index, inspection.committedIndex, inspection.settledIndex);
   // Other backups have no index in this log, but their names have a time and a revision.
-  const last = current.backups.find(({ name }) => name === lastName);
   const isLater = (unixMs: number, revision: number): boolean =>
-    !last || unixMs >= last.unixMs || revision > last.revision;
+    unixMs >= last.unixMs || revision > last.revision;
   const timelines = listed.filter(({ clusterId }) => clusterId === current.clusterId);
   const later = timelines
     .flatMap(({ backups }) => backups)

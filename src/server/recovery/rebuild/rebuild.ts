@@ -74,7 +74,7 @@ export interface Rebuilt extends Draft {
   readonly correctedKeys: readonly string[];
   /** Why sources were not used, as clauses. */
   readonly failures: readonly string[];
-  /** False if nothing is left of a database that was in use until the end. */
+  /** False if nothing is left of a database that was in use until the cluster's end. */
   readonly hasCurrentPages: boolean;
 }
 
@@ -177,6 +177,10 @@ class Rebuild {
     const ahead = [...this.#donors.values()].find(({ index }) => index > draft.index);
     const isBlank = database.commits.length === 0 && !database.corruption;
     const hasLastCommit = isBlank || this.#isCoveredByLog(database.commits, scan);
+    // A member that rebuilds at startup stays in its cluster, and catches up.
+    const mayLag =
+      mode !== "replay" &&
+      inspection.members.some(({ id, isLearner }) => !isLearner && id !== inspection.ids?.memberId);
     const end = weakest(
       contradictedIf(loss, loss?.problem ?? ""),
       draft.facts.end,
@@ -206,6 +210,7 @@ class Rebuild {
         inspection.truncatedIndex >= (inspection.received?.appliedIndex || pages.index || 1),
         "the WAL was truncated (*.wal.broken), and the database has not been used since",
       ),
+      unknownIf(mayLag, "the other voters may have continued without this member"),
     );
     const stray = findStrayFile(inspection);
     const history = weakest(
@@ -223,7 +228,7 @@ class Rebuild {
       facts: { ...draft.facts, history, end, backup },
       correctedKeys: [...this.#correctedKeys],
       failures: this.#failures,
-      hasCurrentPages: (scan.roots[0]?.index ?? 0) >= (wal.snapshots.at(-1)?.index || 1),
+      hasCurrentPages: !mayLag && (scan.roots[0]?.index ?? 0) >= (wal.snapshots.at(-1)?.index || 1),
     };
   }
 
