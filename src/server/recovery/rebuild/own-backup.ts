@@ -44,8 +44,8 @@ export function* checkArchive(deps: RebuildDeps, inspection: Inspection): Task<F
   );
   const last = current?.backups.find(({ name }) => name === lastName);
   // An unmounted volume looks like an empty destination.
-  if (!current || !last)
-    return unchecked(lastName ? NO_BACKUP : "no local record names one, so they may be ahead");
+  const missing = unchecked(lastName ? NO_BACKUP : "no local record names one");
+  if (current === undefined) return missing;
   const isOwn = ({ memberId }: { memberId: string }): boolean =>
     memberId === ids?.memberId.toString(16);
   const ends = current.runs.filter(isOwn).map(({ toIndex }) => toIndex);
@@ -54,7 +54,7 @@ export function* checkArchive(deps: RebuildDeps, inspection: Inspection): Task<F
   const knownIndex = Math.max(index, inspection.committedIndex, inspection.settledIndex);
   // Other backups have no index in this log, but their names have a time and a revision.
   const isLater = (unixMs: number, revision: number): boolean =>
-    unixMs >= last.unixMs || revision > last.revision;
+    !last || unixMs >= last.unixMs || revision > last.revision;
   const timelines = listed.filter(({ clusterId }) => clusterId === current.clusterId);
   const later = timelines
     .flatMap(({ backups }) => backups)
@@ -78,6 +78,7 @@ export function* checkArchive(deps: RebuildDeps, inspection: Inspection): Task<F
       "another member's continuous backup may be ahead of the WAL, so consider restoring it instead",
     ),
     unknownIf(later, `the backup ${later?.name} may be ahead of the WAL`),
+    last ? CONFIRMED : missing,
   );
 }
 
