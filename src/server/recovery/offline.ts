@@ -491,15 +491,19 @@ export function* recoverFile(
   }
 }
 
-/** The log ends before this member's uncommitted removal, because its ID could never return. */
+/**
+ * The log ends before this member's uncommitted removal, because its ID could never return. It also
+ * ends before trailing uncommitted removals of others, so that those members are probed.
+ */
 function lastUsableIndex({ wal, ids, entries, committedIndex }: Inspection): number {
-  for (const entry of entries) {
+  let last = wal.lastIndex;
+  for (const entry of entries.toReversed()) {
     if (entry.type === EntryType.EntryNormal || entry.index <= committedIndex) continue;
     const { type, nodeId } = confChangeOf(entry);
-    if (type === ConfChangeType.ConfChangeRemoveNode && nodeId === ids?.memberId)
-      return entry.index - 1;
+    const isRemoval = type === ConfChangeType.ConfChangeRemoveNode;
+    if (isRemoval && (nodeId === ids?.memberId || entry.index === last)) last = entry.index - 1;
   }
-  return wal.lastIndex;
+  return last;
 }
 
 function hasOneVoter(members: V2Membership["members"]): boolean {

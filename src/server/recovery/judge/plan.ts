@@ -12,6 +12,7 @@ import { shellWord } from "../../../base/printable.ts";
 import { idText } from "../../../state/members.ts";
 import { memberPaths } from "../../../storage/data-dir.ts";
 import { reachFrom, termAt } from "../../../storage/wal/scan.ts";
+import { EntryType } from "../../../wire/generated/messages/raft.ts";
 import { type Commit, type Inspection, lastAppliedIndex } from "../inspect/inspection.ts";
 import { pageEvidence } from "../inspect/leaf-merge.ts";
 
@@ -74,6 +75,14 @@ export function isForeign({ ids, wal, members }: Inspection, { membership }: Com
   const logged = wal.snapshots.flatMap(({ confState }) => confState?.voters ?? []);
   const mayJoinLater = members.some(({ id }) => id === ids.memberId) && logged.length === 0;
   return !mayJoinLater && ![ids.memberId, ...logged].some((id) => listed.includes(id));
+}
+
+/** An uncommitted membership change may be a removal that the others have never seen. */
+export function mayHaveOtherVoters({ members, ids, entries, committedIndex }: Inspection): boolean {
+  return (
+    members.some(({ id, isLearner }) => !isLearner && id !== ids?.memberId) ||
+    entries.some(({ index, type }) => index > committedIndex && type !== EntryType.EntryNormal)
+  );
 }
 
 /** Returns what is left if the member cannot repair itself. */

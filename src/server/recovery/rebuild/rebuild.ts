@@ -23,7 +23,13 @@ import {
 } from "../inspect/inspection.ts";
 import { pageEvidence } from "../inspect/leaf-merge.ts";
 import { type Leaf, type PageScan, scanPages } from "../inspect/page-scan.ts";
-import { findLoss, findStrayFile, isForeign, isRejected } from "../judge/plan.ts";
+import {
+  findLoss,
+  findStrayFile,
+  isForeign,
+  isRejected,
+  mayHaveOtherVoters,
+} from "../judge/plan.ts";
 import {
   CONFIRMED,
   contradictedIf,
@@ -178,9 +184,7 @@ class Rebuild {
     const isBlank = database.commits.length === 0 && !database.corruption;
     const hasLastCommit = isBlank || this.#isCoveredByLog(database.commits, scan);
     // A member that rebuilds at startup stays in its cluster, and catches up.
-    const mayLag =
-      mode !== "replay" &&
-      inspection.members.some(({ id, isLearner }) => !isLearner && id !== inspection.ids?.memberId);
+    const mayLag = mode !== "replay" && mayHaveOtherVoters(inspection);
     const end = weakest(
       contradictedIf(loss, loss?.problem ?? ""),
       draft.facts.end,
