@@ -23,7 +23,7 @@ import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { Clock, Disk } from "../../io/io.ts";
 import { encodeMember, encodePromotion, idText, Members } from "../../state/members.ts";
 import type { Backend } from "../../storage/backend.ts";
-import { DataDir, recordDoubtfulEnd } from "../../storage/data-dir.ts";
+import { DataDir } from "../../storage/data-dir.ts";
 import { validSnapshots } from "../../storage/wal/read-log.ts";
 import { Wal } from "../../storage/wal/wal.ts";
 import { decodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
@@ -87,9 +87,12 @@ export async function forceNewCluster(deps: ForceDeps): Promise<number> {
     if (snapshot === undefined) return 0;
     // The membership would be outdated. Before etcd 3.5, a restore stored no applied index.
     const isRestored = backend.appliedIndex === 0 && backend.lastRevision > 1;
-    if (backend.appliedIndex < snapshot.index && !isRestored) {
+    const isOutdated = backend.appliedIndex < snapshot.index && !isRestored;
+    // A member that removed the others and then failed would hide them from `etcdutl recover`.
+    if (isOutdated || backend.checkIntegrity().length > 0) {
+      const problem = isOutdated ? "older than the log" : "corrupted";
       throw new UnusableDataError(
-        `cannot force a new cluster: the database ${dataDir.databasePath} is older than the log`,
+        `cannot force a new cluster: the database ${dataDir.databasePath} is ${problem}`,
         'use "etcdutl recover" instead',
       );
     }
@@ -104,7 +107,6 @@ export async function forceNewCluster(deps: ForceDeps): Promise<number> {
         }
         // Appending after a gap would corrupt the WAL.
         checkWalEnd(lastIndex, backend.appliedIndex, dataDir);
-        recordDoubtfulEnd(dataDir.records, backend);
       },
     });
     try {

@@ -41,7 +41,6 @@ import type { V2Membership } from "../../storage/snapshot/v2-store.ts";
 import { replaceWal } from "../../storage/wal/replace.ts";
 import { reachFrom } from "../../storage/wal/scan.ts";
 import { encodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
-import { ConfChangeType, EntryType } from "../../wire/generated/messages/raft.ts";
 import { type AlarmMember, AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { displayName } from "../../wire/health-report.ts";
 import { EvictedData } from "../auto-join/evicted-data.ts";
@@ -50,12 +49,11 @@ import { NO_CONF_STATE } from "../backup/replayer.ts";
 import { writeSnapshot as writeSnapshotFile } from "../backup/snapshot-file.ts";
 import { clusterIdOf, memberIdOf } from "../cluster/identity.ts";
 import { recordForcedIncarnation } from "../cluster/incarnation.ts";
-import { confChangeOf } from "../conf-change.ts";
 import { membersFromWal } from "../snapshots/logged-members.ts";
 import { V2DataError } from "../snapshots/v2-data.ts";
 import { unlessDamaged } from "./inspect/damaged-reads.ts";
 import { type Inspection, inspect } from "./inspect/inspection.ts";
-import { findStrayFile, isForeign, type Plan, planFor } from "./judge/plan.ts";
+import { findStrayFile, isForeign, type Plan, planFor, uncommittedRemovals } from "./judge/plan.ts";
 import { CONFIRMED, judge } from "./judge/verdict.ts";
 import { copyMemberData, oldDataPath, partialCopyPath } from "./old-data.ts";
 import { rebuild } from "./rebuild/rebuild.ts";
@@ -495,13 +493,10 @@ export function* recoverFile(
  * The log ends before this member's uncommitted removal, because its ID could never return. It also
  * ends before trailing uncommitted removals of others, so that those members are probed.
  */
-function lastUsableIndex({ wal, ids, entries, committedIndex }: Inspection): number {
-  let last = wal.lastIndex;
-  for (const entry of entries.toReversed()) {
-    if (entry.type === EntryType.EntryNormal || entry.index <= committedIndex) continue;
-    const { type, nodeId } = confChangeOf(entry);
-    const isRemoval = type === ConfChangeType.ConfChangeRemoveNode;
-    if (isRemoval && (nodeId === ids?.memberId || entry.index === last)) last = entry.index - 1;
+function lastUsableIndex(inspection: Inspection): number {
+  let last = inspection.wal.lastIndex;
+  for (const { index, id } of uncommittedRemovals(inspection).reverse()) {
+    if (id === inspection.ids?.memberId || index === last) last = index - 1;
   }
   return last;
 }

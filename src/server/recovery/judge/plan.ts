@@ -12,7 +12,8 @@ import { shellWord } from "../../../base/printable.ts";
 import { idText } from "../../../state/members.ts";
 import { memberPaths } from "../../../storage/data-dir.ts";
 import { reachFrom, termAt } from "../../../storage/wal/scan.ts";
-import { EntryType } from "../../../wire/generated/messages/raft.ts";
+import { ConfChangeType, EntryType } from "../../../wire/generated/messages/raft.ts";
+import { confChangeOf } from "../../conf-change.ts";
 import { type Commit, type Inspection, lastAppliedIndex } from "../inspect/inspection.ts";
 import { pageEvidence } from "../inspect/leaf-merge.ts";
 
@@ -77,12 +78,13 @@ export function isForeign({ ids, wal, members }: Inspection, { membership }: Com
   return !mayJoinLater && ![ids.memberId, ...logged].some((id) => listed.includes(id));
 }
 
-/** An uncommitted membership change may be a removal that the others have never seen. */
-export function mayHaveOtherVoters({ members, ids, entries, committedIndex }: Inspection): boolean {
-  return (
-    members.some(({ id, isLearner }) => !isLearner && id !== ids?.memberId) ||
-    entries.some(({ index, type }) => index > committedIndex && type !== EntryType.EntryNormal)
-  );
+/** The others may never have seen these, for example after a failed --force-new-cluster. */
+export function uncommittedRemovals(inspection: Inspection): { index: number; id: bigint }[] {
+  return inspection.entries.flatMap((entry) => {
+    if (entry.type === EntryType.EntryNormal || entry.index <= inspection.committedIndex) return [];
+    const { type, nodeId: id } = confChangeOf(entry);
+    return type === ConfChangeType.ConfChangeRemoveNode ? { index: entry.index, id } : [];
+  });
 }
 
 /** Returns what is left if the member cannot repair itself. */

@@ -157,7 +157,7 @@ class Rebuild {
 
   *run(): Task<Rebuilt> {
     const inspection = this.#inspection;
-    const { wal, database, dropped } = inspection;
+    const { wal, database, dropped, members, ids } = inspection;
     const { path, mode, lastIndex } = this.#options;
     const scan =
       (database.corruption && inspection.pages) ||
@@ -183,8 +183,11 @@ class Rebuild {
     const ahead = [...this.#donors.values()].find(({ index }) => index > draft.index);
     const isBlank = database.commits.length === 0 && !database.corruption;
     const hasLastCommit = isBlank || this.#isCoveredByLog(database.commits, scan);
-    // A member that rebuilds at startup stays in its cluster, and catches up.
-    const mayLag = mode !== "replay" && mayHaveOtherVoters(inspection);
+    // A member that rebuilds at startup catches up, unless it then removes the others.
+    const mayLag =
+      uncommittedRemovals(inspection).length > 0 ||
+      (mode !== "replay" &&
+        members.some(({ id, isLearner }) => !isLearner && id !== ids?.memberId));
     const end = weakest(
       contradictedIf(loss, loss?.problem ?? ""),
       draft.facts.end,
