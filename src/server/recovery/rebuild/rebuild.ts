@@ -28,7 +28,7 @@ import {
   findStrayFile,
   isForeign,
   isRejected,
-  mayHaveOtherVoters,
+  uncommittedRemovals,
 } from "../judge/plan.ts";
 import {
   CONFIRMED,
