@@ -25,7 +25,6 @@ import type { Raft } from "../../raft/raft.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { Records } from "../../storage/local-record-table.ts";
-import { catchError } from "../backup/backup-store.ts";
 
 /**
  * The number of ticks for which a former leader keeps forwarding the proposals that followers still
@@ -110,8 +109,11 @@ export class Quarantine {
   #recordPosition(): void {
     const { raft, backend, dataDir } = this.#deps;
     if (!raft.isEntryDurable(backend.appliedIndex, backend.term)) return;
-    // A full disk must not keep the member in service.
-    catchError(() => dataDir.records.write(Records.lostEntries, backend.appliedIndex));
+    try {
+      dataDir.records.write(Records.lostEntries, backend.appliedIndex);
+    } catch {
+      // A full disk must not keep the member in service.
+    }
   }
 
   /** Called at shutdown, which makes a pending restart unnecessary. */
