@@ -987,7 +987,7 @@ class MaintenanceSection {
     "scrub-interval",
     duration,
     HOUR_NS,
-    "Interval between background scans for database corruption; 0 disables them and automatic rebuilds.",
+    "Interval between background scans for database corruption; 0 disables them and, after a restart, automatic rebuilds.",
   );
   readonly consistencyCheckMs: MemberFlag<number> = flag(
     "consistency-check-interval",

@@ -207,15 +207,14 @@ export const Records: {
   doubtfulEnd: {
     fileName: "quorate-doubtful-end",
     version: 1,
-    description: "The WAL's end awaits a successful scrub",
+    description: "No scrub has passed since startup",
     belongsTo: "directory",
     ifCorrupted: { action: "assume", value: true, effect: "no rebuild is exact" },
   },
   lostEntries: {
     fileName: "quorate-lost-entries",
     version: 1,
-    description:
-      "[An index that the member has acknowledged, which its WAL needs](integrity.md#damaged-files)",
+    description: "[An acknowledged index that the WAL must reach](integrity.md#damaged-files)",
     belongsTo: "history",
     ifCorrupted: {
       action: "assume",

@@ -368,8 +368,8 @@ function checkDatabase(store: Store, path: string, report: Report): DatabaseStat
   const scan = new TopKeysScan(mvcc);
   Job.runSync(scan.run());
   const sizes = prefixRows(mvcc.spaceUsage, "", PREFIX_LEVELS, scan)!.map(prefixSizeOf);
-  sizes.sort((a, b) => b.liveBytes + b.historyBytes - a.liveBytes - a.historyBytes);
   const { prefix: _, ...totals } = sizes[0]!;
+  sizes.sort((a, b) => b.liveBytes + b.historyBytes - a.liveBytes - a.historyBytes);
   const stats = {
     ...totals,
     sizeBytes,

@@ -68,6 +68,11 @@ export function isS3Location(location: string): boolean {
   return location.startsWith("s3://");
 }
 
+/** Returns the destination without the query parameters of an S3 URL. */
+export function destinationOf({ directory }: BackupOptions): string {
+  return isS3Location(directory) ? directory.split("?")[0]! : directory;
+}
+
 /** Returns the suffix that the names of new files get. */
 export function fileSuffix({ ageRecipients = [] }: BackupOptions): string {
   return ageRecipients.length > 0 ? ENCRYPTED_SUFFIX : "";

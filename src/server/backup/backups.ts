@@ -62,6 +62,7 @@ import type { BackupSource } from "./backup-source.ts";
 import {
   CHECK_INTERVAL_MS,
   catchError,
+  destinationOf,
   directoryStore,
   type FullBackupStore,
   fileExists,
@@ -702,7 +703,6 @@ export class Backups {
   }
 
   #pathOf(name: string): string {
-    const { directory } = this.#deps.options;
-    return `${isS3Location(directory) ? directory.split("?")[0] : directory}/${name}`;
+    return `${destinationOf(this.#deps.options)}/${name}`;
   }
 }

@@ -105,7 +105,7 @@ export class Quarantine {
     this.#tasks.spawn("quarantine", this.#restartAsFollower(wasLeader));
   }
 
-  /** Whatever has damaged the database may also have set the WAL back, which only we would know. */
+  /** Saves the applied index, so that the next startup notices if the WAL was reverted too. */
   #recordPosition(): void {
     const { raft, backend, dataDir } = this.#deps;
     if (!raft.isEntryDurable(backend.appliedIndex, backend.term)) return;

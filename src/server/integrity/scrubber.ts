@@ -55,6 +55,7 @@ interface ScrubberDeps {
   readonly mvcc: Pick<Mvcc, "verifiesRangeReads">;
   /** Time between two passes; 0 disables scrubbing. */
   readonly intervalMs: number;
+  /** Called after each pass that finds no corruption. */
   readonly onIntact: () => void;
 }
 

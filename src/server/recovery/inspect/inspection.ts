@@ -49,7 +49,7 @@ const BLANK_PAGES = 8;
 /** The files that are inspected, temporary or mere caches, relative to `member/`. */
 const KNOWN_FILES = [
   /^(snap|wal|quorate-(backup|events|index-\w+)|recovery-report\.txt)$|lost\+found$/,
-  // A full disk leaves only the temporary file of the record that would have shown a loss.
+  // quorate-lost-entries.tmp is excluded, because a failed write of that record may hide a loss.
   /(?<!lost-entries)\.tmp$/,
   /^snap\/(db(\.corrupted(\.old)?)?$|tmp|db\.tmp)/,
   /^(snap|wal)\/[0-9a-f]{16}-[0-9a-f]{16}\.\1(\.broken)?$/,

@@ -78,7 +78,10 @@ export function isForeign({ ids, wal, members }: Inspection, { membership }: Com
   return !mayJoinLater && ![ids.memberId, ...logged].some((id) => listed.includes(id));
 }
 
-/** The others may never have seen these, for example after a failed --force-new-cluster. */
+/**
+ * Returns the member removals after the commit index, oldest first. The peers may never have seen
+ * them, for example after a failed --force-new-cluster.
+ */
 export function uncommittedRemovals(inspection: Inspection): { index: number; id: bigint }[] {
   return inspection.entries.flatMap((entry) => {
     if (entry.type === EntryType.EntryNormal || entry.index <= inspection.committedIndex) return [];

@@ -80,7 +80,7 @@ export interface Rebuilt extends Draft {
   readonly correctedKeys: readonly string[];
   /** Why sources were not used, as clauses. */
   readonly failures: readonly string[];
-  /** False if nothing is left of a database that was in use until the cluster's end. */
+  /** False if the latest database's pages are lost, or if other voters may be ahead. */
   readonly hasCurrentPages: boolean;
 }
 

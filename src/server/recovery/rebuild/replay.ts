@@ -88,7 +88,6 @@ export function* replay(
   let hasOurRules = hasOurVersion();
   /** The first request that other rules may have applied, unless it has been confirmed since. */
   let doubtful: WalEntry | undefined;
-  const { isEnabled: wasEnabled, revision: firstAuthRevision } = state.authStore;
   let [hasChangedUsers, lacksUsers, confirmsUsers] = [false, false, false];
   let comparison =
     after === witness?.index ? yield* compare(disk, sources, target, witness) : "none";
@@ -97,12 +96,12 @@ export function* replay(
   for (const entry of readEntries(sources.disk, sources.wal, { after, last })) {
     // The WAL has lost the entries that overwrote this one.
     if (entry.term < backend.term) break;
-    const before = state.authStore.revision;
+    const { isEnabled: wasEnabled, revision: oldAuthRevision } = state.authStore;
     const isRejected = yield* applyOffline(state, backend, entry);
     const request = requestOf(entry);
     const { isEnabled, revision } = state.authStore;
-    hasChangedUsers ||= revision !== firstAuthRevision || isEnabled !== wasEnabled;
-    confirmsUsers ||= isEnabled && request?.header?.authRevision === before;
+    hasChangedUsers ||= revision !== oldAuthRevision || isEnabled !== wasEnabled;
+    confirmsUsers ||= isEnabled && request?.header?.authRevision === oldAuthRevision;
     lacksUsers ||= (request?.header?.authRevision ?? 0) > revision;
     if (request?.authenticate) lacksUsers ||= !state.authStore.user(request.authenticate.name);
     const isRestricted = isEnabled || state.alarms.list(AlarmType.NONE).length > 0;
