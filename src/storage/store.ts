@@ -9,14 +9,12 @@ import { UnusableDataError } from "../base/unusable-data-error.ts";
 import type { Clock, Disk, File } from "../io/io.ts";
 import type { JobQueue } from "../io/job-queue.ts";
 import { finish, type Task } from "../io/task.ts";
-import { checkState } from "./bolt/check.ts";
 import { Db, emptyFile, type View } from "./bolt/db.ts";
 import type { Span } from "./bolt/free-pages.ts";
 import type { Meta } from "./bolt/meta.ts";
 import { decodeMeta, FREELIST_ABSENT } from "./bolt/meta.ts";
 import { checkedNextDepth, DEFAULT_PAGE_SIZE } from "./bolt/page.ts";
 import { type BulkJob, type BulkOptions, runBulkJob } from "./bulk.ts";
-import { hasChecksums } from "./checksum.ts";
 import { Prefetcher } from "./prefetcher.ts";
 import { ALL_BUCKETS, Bucket, MetaKey, readRevision, readUint64, uint64Bytes } from "./schema.ts";
 import { verifySteps } from "./verify.ts";
@@ -225,15 +223,14 @@ export class Store {
   }
 
   /**
-   * Returns what `bbolt check` would report for the last committed state, and any checksum
-   * mismatch. It blocks until the whole file is read, so it is only for tests and tools.
+   * Returns what `bbolt check` would report for the last committed state, and any malformed value or
+   * checksum mismatch. It blocks until the whole file is read, so a serving member must not call it.
    */
   checkIntegrity(): string[] {
     const { freelist, view } = this.db;
     const free: Span[] = [];
     freelist.forEachUnused((start, count) => free.push({ start, count }));
     const freeSpans = freelist.isComplete ? free : undefined;
-    if (!hasChecksums(view)) return checkState(this.file, view.meta, freeSpans);
     return Job.runSync(verifySteps(this.file, view, { free: freeSpans })).problems;
   }
 }
