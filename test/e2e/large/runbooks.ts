@@ -47,7 +47,7 @@ export const RUNBOOK_STEPS: readonly Step[] = [
     // The parity test's large profile has slow disks, hung disks and partitions.
     name: "host-faults",
     actions: [
-      ...["clock-skew", "network", "hung-disk", "slow-disk"].map((runbook) =>
+      ...["clock-skew", "network", "hung-disk", "slow-disk", "task-failing"].map((runbook) =>
         diagnose(runbook, STATUS_TABLE),
       ),
       follow("slow-disk"),
