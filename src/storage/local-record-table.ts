@@ -102,7 +102,6 @@ export const Records: {
   readonly restored: LocalRecord<StoredRestore>;
   readonly incarnation: LocalRecord<StoredAdmissions>;
   readonly provenance: LocalRecord<StoredProvenance>;
-  readonly rebuilds: LocalRecord<readonly number[]>;
   readonly doubtfulEnd: LocalRecord<true>;
   readonly lostEntries: LocalRecord<number>;
   readonly timeline: LocalRecord<string>;
@@ -195,14 +194,6 @@ export const Records: {
       effect:
         "the member sends no snapshots and takes no backups until its peers have confirmed its data",
     },
-  },
-  rebuilds: {
-    fileName: "quorate-rebuilds",
-    version: 1,
-    description:
-      "The times of the latest [rebuilds](integrity.md#damaged-files), to limit their rate",
-    belongsTo: "directory",
-    ifCorrupted: { action: "discard", effect: "the count starts again" },
   },
   doubtfulEnd: {
     fileName: "quorate-doubtful-end",

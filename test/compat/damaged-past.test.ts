@@ -5,7 +5,7 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { renameSync, rmSync, symlinkSync } from "node:fs";
+import { readFileSync, renameSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { test } from "node:test";
 import { compareSync } from "bcryptjs";
 import { latin1 } from "../../src/base/latin1.ts";
@@ -327,6 +327,50 @@ test("denied requests stay denied if etcd began a new WAL on a restored database
     const { access } = contentsOf(disk.open(`/d/member/${DB}`, { mode: "read" })).state;
     assert.doesNotMatch(access.users.join(), /intruder/, `${keptBytes} bytes of the database`);
   }
+});
+
+async function planRecovery(dataDir: string) {
+  const deps = { disk: new NodeDisk(), clock, random: new SimRandom(1) };
+  const recovery = new Recovery(deps, { dataDir, walDir: undefined, bumpRevision: 0 });
+  return await toPromise(recovery.plan()).finally(() => recovery.close());
+}
+
+for (const forcer of ["etcd", "Quorate"]) {
+  test(`a failed --force-new-cluster by ${forcer} does not hide the other members`, async () => {
+    const [dataDir, ports] = [`${root}/force-${forcer}`, await freePorts()];
+    const [writer, other] =
+      forcer === "etcd" ? [OUR_ETCD, etcdBinary("3.7")] : [etcdBinary("3.7"), OUR_ETCD];
+    const member = await MemberProcess.start(writer, dataDir, ports, FAST_FLAGS);
+    await member.client.kv.put({ key: Buffer.from("key"), value: Buffer.from("value") });
+    await member.client.cluster.memberAdd({ peerURLs: ["http://127.0.0.1:9"], isLearner: true });
+    await member.stop();
+    // The value's length now exceeds its record.
+    const path = `${dataDir}/member/${DB}`;
+    writeFileSync(
+      path,
+      readFileSync(path, "latin1").replaceAll("\x05value", "\x45value"),
+      "latin1",
+    );
+    await assert.rejects(MemberProcess.start(other, dataDir, ports, ["--force-new-cluster"]));
+    const { others, report } = await planRecovery(dataDir);
+    assert.equal(others.length, 1);
+    assert.notEqual(report.verdict, "exact");
+  });
+}
+
+test("a crashed survivor of etcd 3.5 with authentication is not sent to a backup", async () => {
+  const [dataDir, ports] = [`${root}/survivor`, await freePorts()];
+  const flags = [...FAST_FLAGS, "--backend-batch-interval=1h"];
+  const member = await MemberProcess.start(etcdBinary("3.5"), dataDir, ports, flags);
+  const { kv, auth, cluster, maintenance } = member.client;
+  await kv.put({ key: Buffer.from("key") });
+  await maintenance.defragment();
+  // Older versions may differ in any request that needs an administrator.
+  await auth.userList();
+  await cluster.memberAdd({ peerURLs: ["http://127.0.0.1:9"] });
+  await member.kill();
+  const { facts, loss } = (await planRecovery(dataDir)).report;
+  assert.deepEqual([facts.rules.status, loss], ["unknown", "later"]);
 });
 
 let foreignBackups = root;

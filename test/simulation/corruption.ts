@@ -2,7 +2,7 @@
 
 import { dirname } from "node:path/posix";
 import type { Member } from "../../src/server/member/member.ts";
-import { ALL_RECORDS, type LocalRecord, Records } from "../../src/storage/local-record-table.ts";
+import { ALL_RECORDS, type LocalRecord } from "../../src/storage/local-record-table.ts";
 import { LocalRecords } from "../../src/storage/local-records.ts";
 import type { SimDisk } from "./sim-disk.ts";
 import type { TestCluster } from "./test-cluster.ts";
@@ -64,11 +64,6 @@ export function diverge(cluster: TestCluster, member: Member): void {
   mvcc.put(Buffer.from("a"), 0, 1, Buffer.from("2"), 0, 1, 0n);
   mvcc.end();
   backend.resetApplied(backend.appliedIndex, backend.term);
-}
-
-/** Uses up a member's rebuilds for the next hour. */
-export function preventRebuild(cluster: TestCluster, at: number): void {
-  recordsOf(cluster.diskOf(at)).write(Records.rebuilds, new Array(3).fill(cluster.wallMs));
 }
 
 /** Zeroes every page that contains `text`. */

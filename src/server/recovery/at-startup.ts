@@ -7,8 +7,7 @@ import type { Logger } from "../../base/log.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import { type Io, type RequestNetwork, removeQuietly } from "../../io/io.ts";
 import { attempt, runInSlices, sleep, type Task } from "../../io/task.ts";
-import { DataDir, localRecordsOf, memberPaths } from "../../storage/data-dir.ts";
-import { Records } from "../../storage/local-record-table.ts";
+import { DataDir, memberPaths } from "../../storage/data-dir.ts";
 import { checkUnlocked, DatabaseLockedError } from "../../storage/store.ts";
 import { lockWal } from "../../storage/wal/wal.ts";
 import { markOnceReplaceable } from "../auto-join/damaged-member.ts";
@@ -24,12 +23,6 @@ import type { RebuildDeps } from "./rebuild/scratch.ts";
 const UNLOCK_POLL_MS = 5;
 const UNLOCK_TIMEOUT_MS = 60_000;
 const PROGRESS_LOG_INTERVAL_MS = 5000;
-/**
- * A disk that corrupts more rebuilt databases than this needs an operator.
- * @atLeast 2 because an interrupted rebuild may count too
- */
-const REBUILDS_PER_HOUR = 3;
-const HOUR_MS = 3_600_000;
 
 interface StartupRepairDeps extends Pick<RebuildDeps, "openBackups"> {
   readonly log: Logger;
@@ -110,8 +103,6 @@ function* repair(deps: StartupRepairDeps, failure: Error): Task<string | undefin
     return yield* rejoinOrGiveUp(deps, inspection, why);
   }
   const { sources, index } = rebuilt;
-  const times = [...recentRebuilds(io, inspection), Math.round(clock.wallMs())];
-  dataDir.records.write(Records.rebuilds, times);
   setAside();
   assert(dataDir.isQuarantined, "a rebuild would overwrite the database", dataDir.databasePath);
   dataDir.useDatabase(scratchPath(inspection));
@@ -129,9 +120,6 @@ export function* rebuildExactly(deps: RebuildDeps, inspection: Inspection): Task
       'an operator may have put it there; to return to a backup, see "etcdctl runbook restore"',
     );
   }
-  const { length } = recentRebuilds(deps, inspection);
-  if (length >= REBUILDS_PER_HOUR)
-    throw new Error(`it was rebuilt ${length} times in the last hour, so check the disk`);
   const [path, lastIndex] = [scratchPath(inspection), inspection.settledIndex];
   const rebuilt = yield* rebuild(deps, inspection, { path, lastIndex, mode: "replay" });
   const { verdict, reasons } = judge(rebuilt.facts);
@@ -149,11 +137,6 @@ function scratchPath({ options }: Inspection): string {
   return `${memberPaths(options).snap}/tmp-rebuilt.db`;
 }
 
-function recentRebuilds({ disk, clock }: RebuildDeps, { options }: Inspection): number[] {
-  const times = localRecordsOf(disk, options).read(Records.rebuilds) ?? [];
-  return times.filter((timeMs) => Math.abs(clock.wallMs() - timeMs) < HOUR_MS);
-}
-
 function rebuildWithFlags(deps: StartupRepairDeps, inspection: Inspection): Task<Rebuilt> {
   const { io, log, options } = deps;
   const { clock } = io;
@@ -164,10 +147,9 @@ function rebuildWithFlags(deps: StartupRepairDeps, inspection: Inspection): Task
     loggedAtMs = clock.monotonicMs();
     log.info("rebuilding the database", { step, done, total });
   };
-  // Without its record, a continuous backup cannot be identified, so it counts as unchecked.
-  const timeline = inspection.records.timeline ?? (options.backup?.isContinuous ? "" : undefined);
+  // Configured backups must be checked even if startup has failed to record them.
   const lastBackup = inspection.records.lastBackup ?? (options.backup && "");
-  const facts = { ...inspection, records: { ...inspection.records, timeline, lastBackup } };
+  const facts = { ...inspection, records: { ...inspection.records, lastBackup } };
   return rebuildExactly({ ...deps, ...io, settings, onProgress }, facts);
 }
 

@@ -85,7 +85,7 @@ function describe(rebuilt: Rebuilt, state: State): RecoveryReport {
   else if (
     doubts.gaps.ranges.length > 0 ||
     (facts.history !== CONFIRMED && judgment.verdict === "inexact") ||
-    (facts.rules !== CONFIRMED && isEndOpen)
+    (facts.rules !== CONFIRMED && isEndOpen && !rebuilt.hasCurrentBase)
   )
     loss = "some";
   else if (isEndOpen || isPieced) loss = hasCurrentPages && !isPieced ? "last" : "later";

@@ -85,7 +85,6 @@ export const SAMPLE_RECORDS: {
   restored: { format: 2, index: 3, revision: 4, fingerprint: 5, hasJoined: true },
   incarnation: { unverified: [ID], excluded: [2n], removalIndex: 6, tokens: ["ab".repeat(16)] },
   provenance: { copies: [[ID, 7]], disputes: [[2n, 8]], isLost: false },
-  rebuilds: [1_800_000_000_000],
   destination: "/backups",
   doubtfulEnd: true,
   lostEntries: 12,

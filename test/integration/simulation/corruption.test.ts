@@ -18,13 +18,7 @@ import { verifyJob } from "../../../src/storage/verify.ts";
 import { Errors } from "../../../src/wire/errors.ts";
 import type { HttpRequest } from "../../../src/wire/rpc.ts";
 import { hashOf } from "../../model/hash-of.ts";
-import {
-  DATABASE,
-  flipBitIn,
-  preventRebuild,
-  readFile,
-  zeroPagesWith,
-} from "../../simulation/corruption.ts";
+import { DATABASE, flipBitIn, readFile, zeroPagesWith } from "../../simulation/corruption.ts";
 import { backupOf, restoreMember, runForceNewCluster } from "../../simulation/restoring.ts";
 import type { SimDisk } from "../../simulation/sim-disk.ts";
 import { TestCluster } from "../../simulation/test-cluster.ts";
@@ -449,7 +443,7 @@ test("a single member that cannot rebuild its database does not start, and leave
   cluster.stop(1);
   flipBitIn(disk, "LEASE_ID", 7);
   const before = readFile(disk);
-  preventRebuild(cluster, 1);
+  disk.availableBytes = 1000;
   assert.throws(() => cluster.start(1), /checksum mismatch in leases.*etcdutl recover/);
   assert.deepEqual(readFile(disk), before);
 });

@@ -282,13 +282,11 @@ test("rebuilds stop if the disk is full or keeps corrupting the database", async
   disk.availableBytes = 1000;
   assert.match(await outage.start(), /not enough disk space for the rebuild/);
   disk.availableBytes = Infinity;
-  for (const _ of [1, 2, 3]) {
-    assert.equal(await outage.start(), "serves");
-    outage.cluster.stop(1);
-    outage.damage("db-bit");
-  }
-  assert.match(await outage.doctor(), /rebuilt 3 times.*; run "etcdutl recover/);
-  assert.match(await outage.start(), /rebuilt 3 times in the last hour/);
+  assert.equal(await outage.start(), "serves");
+  outage.cluster.stop(1);
+  outage.damage("db-bit");
+  assert.match(await outage.doctor(), /db.corrupted.old may have.*; run "etcdutl recover/);
+  assert.match(await outage.start(), /db.corrupted.old may have/);
   assert.equal(disk.list("/data/member/snap").filter((name) => name.includes("db")).length, 2);
 });
 

@@ -369,7 +369,9 @@ export class DamageSimulation {
     cluster.checks.allow(JoinRule.OneCluster, "an operator has recovered the cluster");
     const member = cluster.start(at);
     assert.ok(cluster.awaitReady(), "the recovered member does not serve");
-    if (report.verdict !== "exact") return;
+    // A survivor is never exact, but if that is the only doubt, it must have all of its own log.
+    const isOnlySurvivor = report.reasons.every((reason) => reason.startsWith("the other voters"));
+    if (report.verdict !== "exact" && !isOnlySurvivor) return;
     // A follower's log may lack the last acknowledged entries without any damage.
     const required = this.#revisionAt(
       Math.min(this.#traceIndex, this.#lastIndexes.get(at) ?? report.index),

@@ -120,12 +120,10 @@ export interface Inspection {
   readonly v2Keys: readonly string[];
   /** Undefined if the database is usable. */
   readonly pages: PageScan | undefined;
-  /** The other databases that were set aside and have data. */
-  readonly setAsidePaths: readonly string[];
   readonly snapFile: ReturnType<typeof lastSnapFile>;
   /** True if there is a WAL in the default location, although --wal-dir names another. */
   readonly hasOtherWal: boolean;
-  /** A file whose contents are not understood, and so may show later writes. */
+  /** A file that may show later writes, but is not read, such as an earlier repair's database. */
   readonly unknownFile: string | undefined;
   /** The last committed entry in the `*.wal.broken` files, which etcd leaves when it truncates. */
   readonly dropped: { readonly index: number; readonly term: number };
@@ -226,10 +224,9 @@ export function* inspect(
       verified && !isSetAside
         ? undefined
         : yield* scanPages(path, { disk, wal, isWellFormed: false }),
-    setAsidePaths: withData.filter((one) => one !== path),
     snapFile: lastSnapFile(disk, options),
     hasOtherWal: hasOtherLog(disk, options),
-    unknownFile: findUnknownFile(disk, options, wal),
+    unknownFile: withData.find((one) => one !== path) ?? findUnknownFile(disk, options, wal),
     dropped: { index: droppedIndex, term: termAt(broken, droppedIndex) ?? Infinity },
     truncatedIndex: broken.lastIndex || (broken.holes.length > 0 ? Infinity : 0),
     records: readOwnRecords(records ?? localRecordsOf(realDisk, options), ids, wal),

@@ -181,8 +181,10 @@ class Rebuild {
     // The segment that a recovery has just written has no predecessor and no spare room.
     const isNew = mode === "intact" && wal.snapshots.at(-1)?.index === wal.lastIndex;
     const ahead = [...this.#donors.values()].find(({ index }) => index > draft.index);
-    const isBlank = database.commits.length === 0 && !database.corruption;
-    const hasLastCommit = isBlank || this.#isCoveredByLog(database.commits, scan);
+    const [newest, previous] = database.commits;
+    const hasLastCommit = newest
+      ? previous && newest.hasRoot && scan.maxIndex <= wal.lastIndex
+      : !database.corruption;
     // A member that rebuilds at startup catches up, unless it then removes the others.
     const mayLag =
       uncommittedRemovals(inspection).length > 0 ||
@@ -239,17 +241,10 @@ class Rebuild {
     };
   }
 
-  /** Reports whether a database file provably ends no later than the WAL. */
-  #isCoveredByLog(commits: readonly Commit[], { maxIndex }: PageScan): boolean {
-    return (
-      commits.length === 2 && commits[0]!.hasRoot && maxIndex <= this.#inspection.wal.lastIndex
-    );
-  }
-
   /** Every file must be understood, and must show neither a later write nor another log. */
   *#checkOtherFiles(): Task<Fact> {
     const inspection = this.#inspection;
-    const { disk, database, records, setAsidePaths, unknownFile } = inspection;
+    const { disk, database, records, unknownFile } = inspection;
     const compare = (position: Position) =>
       runInSlices(this.#deps.clock, compareRequestId(inspection, position));
     const mayBeAhead = (name: string): Fact =>
@@ -264,17 +259,9 @@ class Rebuild {
       if ((yield* compare(stamp)) === "differs")
         return unknownIf(true, "a local record was written beside another WAL");
     }
-    for (const path of setAsidePaths) {
-      const scan = yield* attempt(this.#scan(path, /* isWellFormed */ false));
-      if (isProgrammingError(scan as unknown)) throw scan;
-      if (scan instanceof Error || !this.#isCoveredByLog(readCommits(disk, path), scan))
-        return mayBeAhead(path);
-    }
-    for (const path of [database.path, ...setAsidePaths]) {
-      const [commit] = readCommits(disk, path);
-      if (commit && (yield* compare(commit.position)) === "differs") return mayBeAhead(path);
-    }
-    return CONFIRMED;
+    const [newest] = database.commits;
+    const differs = newest && (yield* compare(newest.position)) === "differs";
+    return differs ? mayBeAhead(database.path) : CONFIRMED;
   }
 
   /**
@@ -432,6 +419,7 @@ class Rebuild {
     return {
       ...replayed,
       doubts: new Doubts(),
+      hasCurrentBase: isCurrent === true,
       sources: [
         commit ? `${name}, as of entry ${index}` : name,
         ...(replayed.index > index
@@ -512,6 +500,7 @@ class Rebuild {
     );
     return {
       ...draft,
+      hasCurrentBase: !isOnBase && !database.isOutdated,
       facts: { ...draft.facts, history, rules: facts.rules },
       sources: [...(base?.sources ?? []), ...draft.sources.slice(Number(isOnBase)), ...sources],
     };

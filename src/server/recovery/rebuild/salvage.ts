@@ -36,6 +36,8 @@ export interface Draft {
   readonly doubts: Doubts;
   /** True if the files show authentication in use, whatever the draft's own setting is. */
   readonly needsAuth?: boolean;
+  /** True if only the entries after the latest database were replayed. */
+  readonly hasCurrentBase?: boolean;
 }
 
 interface SalvageOptions {

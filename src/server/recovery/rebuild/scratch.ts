@@ -57,6 +57,7 @@ export function* loadOffline(
     log: silentLogger,
     serverVersion: ETCD_VERSION,
     hashKey: randomHashKey(random),
+    savesMemory: true,
     isAwaited: () => false,
     onChanges() {},
   });
