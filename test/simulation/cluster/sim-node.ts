@@ -175,14 +175,17 @@ export class SimNode {
       this.#disconnectClients();
       close(closed);
     };
-    member.stop(() => {
+    const onStopped = (): void => {
       if (this.generation !== generation || this.member === undefined) return;
       this.observer.stopped(this);
       if (keepsProcess) this.#clearProcess();
       else this.kill();
       this.#isProcessKept = keepsProcess;
       done();
-    });
+    };
+    // A canceled call's job ends in its next slice, which may follow the last read of the database.
+    const { clients } = member.clock.jobs;
+    member.stop(() => (clients.isBusy ? clients.enqueue(onStopped) : onStopped()));
   }
 
   /** Describes the resources that the stopped member has not released. */
