@@ -215,9 +215,9 @@ async function predictRepair(
     nextStep(lastResort(inspection), inspection),
   ];
   if (action === "quarantine") return `${start}. If no Quorate peer is healthy, ${giveUp}`;
-  // Only a backup can be larger than the WAL if the database's size is lost.
-  const { pageCount = records.lastBackup ? Infinity : 0, pageSize = 1 } =
-    database.commits[0]?.meta ?? {};
+  const { pageCount = 0, pageSize = 0 } = (inspection.received ?? database.commits[0])?.meta ?? {};
+  // Without a database, nothing can confirm a backup, and a trial might not fit into memory.
+  if (pageCount === 0 && records.lastBackup) return giveUp;
   if (pageCount * pageSize > MAX_TRIAL_BYTES)
     return `${start}. If its log says that this has failed: ${giveUp}`;
   const disk = new MemoryDisk();

@@ -180,6 +180,34 @@ test("users that fail their checksum do not authorize denied requests", async ()
   );
 });
 
+test("a request with a revoked token is not repeated in place of a lost record", async () => {
+  const cluster = new TestCluster({ size: 1, auth: true });
+  restoreMember(cluster.world, cluster.node(1).machine, backupOf(20), cluster.optionsOf(1));
+  const { admission, auth, state } = cluster.start(1);
+  assert.ok(cluster.awaitReady());
+  cluster.auth.setUp();
+  for (const key of ["first", "denied", "lost", "last"]) {
+    const authRevision = state.authStore.revision - Number(key === "denied");
+    const request = encodePutRequest({ key: Buffer.from(key), value: Buffer.from("value") });
+    let isSettled = false;
+    const waiter = { settle: () => (isSettled = true), fail() {} };
+    admission.writeInternal(RequestField.Put, request, waiter, {
+      ...auth.systemUser,
+      authRevision,
+    });
+    assert.ok(cluster.until(() => isSettled));
+  }
+  cluster.auth.mustCall("root", Paths.Maintenance.Defragment);
+  cluster.stop(1);
+  replaceInDatabase(cluster, "\x04lost", "\x44lost");
+  await runRecover(cluster, 1);
+  const member = cluster.start(1);
+  assert.deepEqual(
+    [cluster.read(member, "lost"), cluster.read(member, "denied")],
+    ["value", undefined],
+  );
+});
+
 test("a recovery that has lost every index is not taken for half of a restore", async () => {
   const cluster = TestCluster.started({ size: 1, options: SMALL });
   write(cluster, "k", 15);
