@@ -208,6 +208,15 @@ test("a request with a revoked token is not repeated in place of a lost record",
   );
 });
 
+test("the WAL corrects users that fail their checksum", async () => {
+  const cluster = TestCluster.started({ size: 1, auth: true });
+  cluster.world.runFor(6000);
+  cluster.stop(1);
+  replaceInDatabase(cluster, "authEnabled\x01", "authEnabled\0");
+  const { report } = await runRecover(cluster, 1);
+  assert.deepEqual([report.verdict, report.isAuthEnabled], ["exact", true]);
+});
+
 test("a recovery that has lost every index is not taken for half of a restore", async () => {
   const cluster = TestCluster.started({ size: 1, options: SMALL });
   write(cluster, "k", 15);

@@ -165,12 +165,15 @@ export function isAuthEnabledIn(root: Root): boolean | undefined {
 }
 
 /** Returns the stored checksum of the records, if the other buckets match theirs. */
-export function verifiedRecordsChecksum(root: Root): number | undefined {
+export function verifiedRecordsChecksum(
+  root: Root,
+  substitute?: (name: SmallBucket) => BucketContents["entries"] | undefined,
+): number | undefined {
   const stored = valueIn(readBucket(root, Bucket.meta), MetaKey.checksums);
   if (stored?.length !== 8) return undefined;
   const sums = { records: 0, metadata: 0 };
   for (const name of SMALL_BUCKETS) {
-    for (const [key, value] of readBucket(root, name).entries) {
+    for (const [key, value] of substitute?.(name) ?? readBucket(root, name).entries) {
       addEntry(sums, /* sign */ 1, name, Buffer.concat([key, value]), 0, key.length, value.length);
     }
   }

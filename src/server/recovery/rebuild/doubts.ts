@@ -11,7 +11,7 @@ export interface RevisionRange {
 
 /** In descending order of severity. */
 export const KEY_DOUBTS = {
-  unauthorized: "may have been changed without permission (the roles of that time are lost)",
+  unauthorized: "may have been changed without permission (the original decision is not recorded)",
   corrupted: "may be corrupted (the value is partly zeroed, or the WAL contradicts it)",
   resurrected: "may be resurrected (the record may come from an outdated page)",
   stale: "may be stale or missing (the last write could not be confirmed)",

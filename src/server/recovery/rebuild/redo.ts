@@ -6,6 +6,7 @@
 
 import { latin1, latin1Bytes } from "../../../base/latin1.ts";
 import type { Task } from "../../../io/task.ts";
+import { ROOT } from "../../../state/auth/auth-store.ts";
 import { decodeRangeEnd } from "../../../state/mvcc/mvcc.ts";
 import type { State } from "../../../state/state.ts";
 import type { Backend } from "../../../storage/backend.ts";
@@ -98,8 +99,8 @@ export function* redo(target: RedoTarget, entries: Iterable<WalEntry>): Task {
         compare.modRevision = recordOf(state, backend, slotOf(key))?.modRevision ?? 0;
     }
     // An outdated auth revision may mean a revoked token, or merely that the users changed later.
-    const isChecked = target.hasUsersOf(entry.index);
-    const header = { ...request.header, ...(!isChecked && { authRevision: authStore.revision }) };
+    const hasUsers = target.hasUsersOf(entry.index);
+    const header = { ...request.header, ...(!hasUsers && { authRevision: authStore.revision }) };
     const before = mvcc.currentRevision;
     let data = encodeInternalRaftRequest({ ...request, header });
     if (older.length < keys.length) {
@@ -108,6 +109,8 @@ export function* redo(target: RedoTarget, entries: Iterable<WalEntry>): Task {
       data = encodeInternalRaftRequest({ header, txn: { success } });
     }
     yield* applyOffline(state, backend, { ...entry, data });
+    // Other users' permissions also depended on the keys that each lease had at that time.
+    const isChecked = hasUsers && (authStore.revision <= 1 || header.username === ROOT);
     for (const key of keys.filter((one) => revisionOf(one) > before)) {
       redone.set(key, from);
       doubts.addKey(key, isChecked ? "stale" : "unauthorized");

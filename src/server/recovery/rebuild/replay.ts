@@ -159,8 +159,18 @@ function* compare(
       })
     );
   };
-  const stored = verifiedRecordsChecksum(witness);
-  const hasSameUsers = AUTH_BUCKETS.every(isEqual);
+  // The stored checksum can confirm the replayed users even if the witness's own are damaged.
+  const withReplayedUsers = verifiedRecordsChecksum(witness, (name) => {
+    if (!AUTH_BUCKETS.includes(name)) return undefined;
+    const entries: [Uint8Array, Uint8Array][] = [];
+    backend.forEach(
+      name,
+      (key, value) => void entries.push([Buffer.from(key), Buffer.from(value)]),
+    );
+    return entries;
+  });
+  const stored = withReplayedUsers ?? verifiedRecordsChecksum(witness);
+  const hasSameUsers = withReplayedUsers !== undefined || AUTH_BUCKETS.every(isEqual);
   const isSameLog = witness.requestId === backend.requestId || witness.requestId === 0;
   const isWhole =
     stored !== undefined || SMALL_BUCKETS.every((name) => readBucket(witness, name).isComplete);

@@ -43,6 +43,7 @@ export interface Draft {
 interface SalvageOptions {
   readonly path: string;
   readonly lastIndex: number;
+  /** Its leaves are released, because the key index needs their memory. */
   readonly scan: PageScan;
   /** Further records of the same history. */
   readonly donated: readonly Leaf[];
@@ -75,6 +76,7 @@ export function* salvage(
       (leaf) => leaf.standing === "current" || leaf.lastMain > (scan.treeRevision ?? 0),
     );
   }
+  own.leaves = [];
   disk.remove(path);
   const neededBytes = sources.database.exists ? fileSizeBytes(disk, sources.database.path) : 0;
   checkDiskSpace(disk, dirname(path), "the recovery", neededBytes, /* reserved */ 0);
@@ -117,6 +119,7 @@ function* fill(
   const source = copyAccess(backend, roots);
   assert((source?.index ?? 0) <= index, "the users are ahead of the keys", source?.index, index);
   const copied = yield* copyRecords({ scan, evidence, onProgress }, { backend, doubts });
+  scan.leaves = [];
   const isMatch = copied.checksum === checksum;
   if (isMatch) doubts.clear();
   const state = yield* loadOffline(deps, backend);

@@ -57,7 +57,6 @@ export function* loadOffline(
     log: silentLogger,
     serverVersion: ETCD_VERSION,
     hashKey: randomHashKey(random),
-    savesMemory: true,
     isAwaited: () => false,
     onChanges() {},
   });
