@@ -358,6 +358,23 @@ for (const forcer of ["etcd", "Quorate"]) {
   });
 }
 
+test("a learner that --max-learners rejected is no reason to wait for peers", async () => {
+  const [dataDir, ports] = [`${root}/learners`, await freePorts()];
+  const member = await MemberProcess.start(OUR_ETCD, dataDir, ports, FAST_FLAGS);
+  const { cluster } = member.client;
+  const add = (port: number) =>
+    cluster.memberAdd({ peerURLs: [`http://127.0.0.1:${port}`], isLearner: true });
+  const { member: learner } = await add(8);
+  await assert.rejects(add(9), { message: /too many learner/ });
+  await cluster.memberRemove({ id: learner!.id });
+  await member.stop();
+  rmSync(`${dataDir}/member/${DB}`);
+  assert.notEqual((await planRecovery(dataDir)).report.verdict, "exact");
+  const rebuilt = await MemberProcess.start(OUR_ETCD, dataDir, ports, FAST_FLAGS);
+  const { members } = await rebuilt.client.cluster.memberList({}).finally(() => rebuilt.stop());
+  assert.equal(members.length, 1);
+});
+
 test("a crashed survivor of etcd 3.5 with authentication is not sent to a backup", async () => {
   const [dataDir, ports] = [`${root}/survivor`, await freePorts()];
   const flags = [...FAST_FLAGS, "--backend-batch-interval=1h"];

@@ -194,7 +194,7 @@ test("the only voter needs no recovery, unless the other's removal is not commit
   for (const at of [1, 2]) cluster.kill(at);
   const needed = await runRecover(cluster, 1);
   assert.deepEqual([needed.others[0]?.id, findObstacle(needed, [])], [id, undefined]);
-  assert.match(needed.report.reasons.join(), /the other voters may have continued/);
+  assert.match(needed.report.reasons.join(), /the other members may have continued/);
 
   startAlone(cluster, 1);
   cluster.stop(1);

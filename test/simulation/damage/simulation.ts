@@ -370,7 +370,7 @@ export class DamageSimulation {
     const member = cluster.start(at);
     assert.ok(cluster.awaitReady(), "the recovered member does not serve");
     // A survivor is never exact, but if that is the only doubt, it must have all of its own log.
-    const isOnlySurvivor = report.reasons.every((reason) => reason.startsWith("the other voters"));
+    const isOnlySurvivor = report.reasons.every((reason) => reason.startsWith("the other members"));
     if (report.verdict !== "exact" && !isOnlySurvivor) return;
     // A follower's log may lack the last acknowledged entries without any damage.
     const required = this.#revisionAt(

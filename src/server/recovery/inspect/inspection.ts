@@ -101,7 +101,7 @@ export interface Inspection {
     /** Computed from the newest commit's keys and values, if its tree is well-formed. */
     readonly checksum: number | undefined;
   };
-  readonly options: DataDirOptions;
+  readonly options: DataDirOptions & { readonly maxLearners?: number };
   readonly hasWal: boolean;
   /** True if the member has two directories, and one of them is empty. */
   readonly mayBeUnmounted: boolean;
@@ -162,7 +162,7 @@ function* inspectDatabase(disk: Disk, path: string, unreadable: Map<string, Set<
 /** Any file may be missing. `file` takes the place of the database. @throws an I/O error */
 export function* inspect(
   realDisk: Disk,
-  options: DataDirOptions,
+  options: Inspection["options"],
   { records, file }: { readonly records?: LocalRecords; readonly file?: string } = {},
 ): Steps<Inspection> {
   const paths = memberPaths(options);
@@ -386,7 +386,8 @@ function latestMembers(
       : unlessDamaged(() => snapFileMembers({ disk, snapDirectory, snapshot }));
   const start = known ?? { members: unnamed, removed: [], version: undefined };
   const later = entries.filter(({ index }) => index > after);
-  const replay = { entries: later, appliedIndex: Infinity, maxLearners: Infinity };
+  const { maxLearners = Infinity } = options;
+  const replay = { entries: later, appliedIndex: Infinity, maxLearners };
   return unlessDamaged(() => replayMembers(start, replay)?.all()) ?? start.members;
 }
 

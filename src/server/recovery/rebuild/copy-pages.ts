@@ -46,14 +46,11 @@ export function copyBucket(backend: Backend, root: Root, name: SmallBucket): voi
 export function copySmallBuckets(backend: Backend, roots: readonly Root[], doubts: Doubts): void {
   const [newest] = roots;
   const names = SMALL_BUCKETS.filter((name) => !AUTH_BUCKETS.includes(name));
-  const isComplete = (root: Root | undefined, name: SmallBucket): boolean =>
-    root !== undefined && root.index > 0 && readBucket(root, name).isComplete;
   for (const name of names) {
+    const complete = roots.find((one) => one.index > 0 && readBucket(one, name).isComplete);
     const note = LOSS_NOTES[name];
-    if (note !== undefined && !isComplete(newest, name)) doubts.notes.push(note);
-    const root =
-      roots.find((one) => isComplete(one, name)) ??
-      roots.find((one) => readBucket(one, name).entries.length > 0);
+    if (note !== undefined && (!complete || complete !== newest)) doubts.notes.push(note);
+    const root = complete ?? roots.find((one) => readBucket(one, name).entries.length > 0);
     if (root === undefined) continue;
     const version = valueIn(readBucket(root, Bucket.meta), MetaKey.storageVersion);
     if (name !== Bucket.meta) copyBucket(backend, root, name);

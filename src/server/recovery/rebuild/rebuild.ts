@@ -80,7 +80,7 @@ export interface Rebuilt extends Draft {
   readonly correctedKeys: readonly string[];
   /** Why sources were not used, as clauses. */
   readonly failures: readonly string[];
-  /** False if the latest database's pages are lost, or if other voters may be ahead. */
+  /** False if the latest database's pages are lost, or if other members may be ahead. */
   readonly hasCurrentPages: boolean;
 }
 
@@ -185,11 +185,11 @@ class Rebuild {
     const hasLastCommit = newest
       ? previous && newest.hasRoot && scan.maxIndex <= wal.lastIndex
       : !database.corruption;
-    // A member that rebuilds at startup catches up, unless it then removes the others.
+    // A member that rebuilds at startup catches up, unless it then removes the others. Learners
+    // count too, because a replay with the wrong --max-learners can miss a promotion.
     const mayLag =
       uncommittedRemovals(inspection).length > 0 ||
-      (mode !== "replay" &&
-        members.some(({ id, isLearner }) => !isLearner && id !== ids?.memberId));
+      (mode !== "replay" && members.some(({ id }) => id !== ids?.memberId));
     const end = weakest(
       contradictedIf(loss, loss?.problem ?? ""),
       draft.facts.end,
@@ -219,7 +219,7 @@ class Rebuild {
         inspection.truncatedIndex >= (inspection.received?.appliedIndex || pages.index || 1),
         "the WAL was truncated (*.wal.broken), and the database has not been used since",
       ),
-      unknownIf(mayLag, "the other voters may have continued without this member"),
+      unknownIf(mayLag, "the other members may have continued without this member"),
     );
     const stray = findStrayFile(inspection);
     const history = weakest(

@@ -43,6 +43,8 @@ export function* redo(target: RedoTarget, entries: Iterable<WalEntry>): Task {
   const revision = mvcc.currentRevision;
   /** For each key that was written again, a lower bound of that write's original revision. */
   const redone = new Map<string, number>();
+  /** False from the first write that may have been denied, because later ones can depend on it. */
+  let isChecked = true;
   const slotOf = (key: string): number => mvcc.index.findLatin1(key);
   const revisionOf = (key: string, slot = slotOf(key)): number =>
     slot < 0 ? 0 : mvcc.index.history.modRevision(slot);
@@ -110,7 +112,7 @@ export function* redo(target: RedoTarget, entries: Iterable<WalEntry>): Task {
     }
     yield* applyOffline(state, backend, { ...entry, data });
     // Other users' permissions also depended on the keys that each lease had at that time.
-    const isChecked = hasUsers && (authStore.revision <= 1 || header.username === ROOT);
+    isChecked &&= hasUsers && (authStore.revision <= 1 || header.username === ROOT);
     for (const key of keys.filter((one) => revisionOf(one) > before)) {
       redone.set(key, from);
       doubts.addKey(key, isChecked ? "stale" : "unauthorized");

@@ -66,11 +66,12 @@ export function* salvage(
   const { disk, clock, onProgress } = deps;
   const { path, lastIndex, scan: own } = options;
   const [root] = own.roots;
+  const checksum = root && verifiedRecordsChecksum(root);
   const evidence = new LogEvidence(sources.wal);
   yield* runInSlices(clock, evidence.read(entriesOf(deps, sources, 0, lastIndex)));
   const scan = { ...own, leaves: [...own.leaves, ...options.donated] };
   const treeChecksum = yield* runInSlices(clock, surveyRecords({ scan, evidence, onProgress }));
-  if (root && treeChecksum === verifiedRecordsChecksum(root)) {
+  if (treeChecksum === checksum) {
     // The tree is complete, so an older state or a free page could only add doubts.
     scan.leaves = own.leaves.filter(
       (leaf) => leaf.standing === "current" || leaf.lastMain > (scan.treeRevision ?? 0),
@@ -81,7 +82,7 @@ export function* salvage(
   const neededBytes = sources.database.exists ? fileSizeBytes(disk, sources.database.path) : 0;
   checkDiskSpace(disk, dirname(path), "the recovery", neededBytes, /* reserved */ 0);
   return yield* withBackend(deps, path, (backend) =>
-    fill(deps, sources, { ...options, scan, backend, evidence }),
+    fill(deps, sources, { ...options, scan, backend, evidence, checksum }),
   );
 }
 
@@ -101,14 +102,17 @@ function* entriesOf(
 function* fill(
   deps: RebuildDeps,
   sources: Inspection,
-  options: SalvageOptions & { readonly backend: Backend; readonly evidence: LogEvidence },
+  options: SalvageOptions & {
+    backend: Backend;
+    evidence: LogEvidence;
+    checksum?: number | undefined;
+  },
 ): Task<Draft> {
   const { clock, onProgress } = deps;
   const { wal, database } = sources;
-  const { path, lastIndex, scan, backend, evidence } = options;
+  const { path, lastIndex, scan, backend, evidence, checksum } = options;
   const { treeRevision, isWellFormed } = scan;
   const [root] = scan.roots;
-  const checksum = root && verifiedRecordsChecksum(root);
   // The checksum shows that an unreadable bucket was empty, so no older root may stand in for it.
   const roots = checksum === undefined ? scan.roots : [root!];
   const index = root?.index ?? 0;
