@@ -183,8 +183,10 @@ export class EdgeCaseWorkload {
         return;
       }
       case 2: {
-        // The member keeps one URL at which it is reachable.
-        const peerURLs = urls.length === 0 ? [] : [...urls, ` ${node.url.toUpperCase()} `];
+        // The member keeps one URL at which it is reachable. m1 keeps its spelling too, because
+        // another member could otherwise take its URL from `URLS`, and become unreachable.
+        const ownUrl = node.number === 1 ? node.url : node.url.toUpperCase();
+        const peerURLs = urls.length === 0 ? [] : [...urls, ` ${ownUrl} `];
         const request = encodeMemberUpdateRequest({ id, peerURLs });
         client.send(`update m${node.number}`, `${service}MemberUpdate`, request, done);
         return;

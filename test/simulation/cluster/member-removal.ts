@@ -2,10 +2,11 @@
 // operator removes a healthy member by mistake. Property: a member whose status report shows the
 // quarantine rejects the removal if the intact copies would no longer be a majority.
 
+import { Records } from "../../../src/storage/local-record-table.ts";
 import { decodeHealthReport } from "../../../src/wire/generated/messages/quorate.ts";
 import { encodeMemberRemoveRequest } from "../../../src/wire/generated/messages/rpc-cluster.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
-import { zeroPage } from "../corruption.ts";
+import { DATABASE, recordsOf, zeroPage } from "../corruption.ts";
 import type { SimCluster } from "./cluster.ts";
 import type { Nemesis } from "./nemesis.ts";
 import { SimClient } from "./sim-client.ts";
@@ -30,12 +31,15 @@ export function removeDuringRepair(
     return false;
   cluster.corrupted = victim;
   victim.kill();
-  for (const metaPage of [0, 1]) zeroPage(victim.machine.disk, metaPage);
+  const { disk } = victim.machine;
+  // Without meta pages, a root from before a restore passes for lost entries (known-issues.md).
+  if (recordsOf(disk).read(Records.restored)) disk.remove(DATABASE);
+  else for (const metaPage of [0, 1]) zeroPage(disk, metaPage);
   cluster.start(victim);
   // The repair cannot finish while the disk has no space for the snapshot.
   cluster.fillDisk(victim);
   nemesis.later(STUCK_MS, () => {
-    victim.machine.disk.availableBytes = Infinity;
+    disk.availableBytes = Infinity;
   });
   nemesis.later(REMOVAL_DELAY_MS, () => tryRemoval(cluster, victim, nemesis));
   return true;
