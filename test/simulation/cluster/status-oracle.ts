@@ -170,7 +170,14 @@ export class StatusOracle {
       const problems = await this.#nextProblems();
       this.#checkAttribution(fault, problems, /* isDue */ false);
       const [problem] = problems;
-      clearSinceMs = problem === undefined ? Math.min(clearSinceMs, this.#queriedAtMs) : Infinity;
+      // A recovery point from before the fault's end can still grow old enough to be reported.
+      const sinceFaultMs = this.#queriedAtMs - this.#faultEndedAtMs;
+      const isClear =
+        problem === undefined &&
+        this.#report!.members.every(
+          ({ report }) => (report?.backup?.archive?.ageMs ?? 0) <= sinceFaultMs,
+        );
+      clearSinceMs = isClear ? Math.min(clearSinceMs, this.#queriedAtMs) : Infinity;
       if (problem !== undefined && this.#queriedAtMs >= deadlineMs) {
         this.#reject("not cleared in time", fault.description, problem);
       }
