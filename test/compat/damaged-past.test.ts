@@ -358,17 +358,26 @@ for (const forcer of ["etcd", "Quorate"]) {
   });
 }
 
-test("a learner that --max-learners rejected is no reason to wait for peers", async () => {
+test("only the database can confirm that --max-learners rejected a learner", async () => {
   const [dataDir, ports] = [`${root}/learners`, await freePorts()];
   const member = await MemberProcess.start(OUR_ETCD, dataDir, ports, FAST_FLAGS);
-  const { cluster } = member.client;
+  const { cluster, kv } = member.client;
+  await kv.put({ key: Buffer.from("<key>") });
   const add = (port: number) =>
     cluster.memberAdd({ peerURLs: [`http://127.0.0.1:${port}`], isLearner: true });
   const { member: learner } = await add(8);
   await assert.rejects(add(9), { message: /too many learner/ });
   await cluster.memberRemove({ id: learner!.id });
   await member.stop();
-  rmSync(`${dataDir}/member/${DB}`);
+  const path = `${dataDir}/member/${DB}`;
+  const damaged = readFileSync(path, "latin1").replaceAll("<key>", "<kez>");
+  rmSync(path);
+  const start = MemberProcess.start(OUR_ETCD, dataDir, ports, FAST_FLAGS);
+  await assert.rejects(
+    start.then((one) => one.stop()),
+    /what --max-learners was/,
+  );
+  writeFileSync(path, damaged, "latin1");
   assert.notEqual((await planRecovery(dataDir)).report.verdict, "exact");
   const rebuilt = await MemberProcess.start(OUR_ETCD, dataDir, ports, FAST_FLAGS);
   const { members } = await rebuilt.client.cluster.memberList({}).finally(() => rebuilt.stop());

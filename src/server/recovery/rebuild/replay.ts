@@ -24,8 +24,10 @@ import type { WalEntry } from "../../../storage/wal/record.ts";
 import { reachFrom, readEntries, termAt } from "../../../storage/wal/scan.ts";
 import { decodeKeyValue } from "../../../wire/generated/codecs/kv.ts";
 import { AlarmType } from "../../../wire/generated/enums/rpc-maintenance.ts";
+import { ConfChangeType, EntryType } from "../../../wire/generated/messages/raft.ts";
 import { decodeLegacyRequest } from "../../../wire/legacy-request.ts";
 import { applyOffline, NO_CONF_STATE } from "../../backup/replayer.ts";
+import { confChangeOf } from "../../conf-change.ts";
 import { withFile } from "../inspect/damaged-reads.ts";
 import type { Inspection, Position } from "../inspect/inspection.ts";
 import { mergeLeaves } from "../inspect/leaf-merge.ts";
@@ -38,7 +40,7 @@ import {
   type SmallBucket,
   verifiedRecordsChecksum,
 } from "../inspect/roots.ts";
-import { type Fact, unknownIf } from "../judge/verdict.ts";
+import { type Fact, unknownIf, weakest } from "../judge/verdict.ts";
 import { MAX_LISTED_KEYS } from "./doubts.ts";
 import { isAuthChange, isAuthorized, possibleWrites, requestOf } from "./log-evidence.ts";
 import { commit, type RebuildDeps, recordOf } from "./scratch.ts";
@@ -88,7 +90,7 @@ export function* replay(
   let hasOurRules = hasOurVersion();
   /** The first request that other rules may have applied, unless it has been confirmed since. */
   let doubtful: WalEntry | undefined;
-  let [hasChangedUsers, lacksUsers, confirmsUsers] = [false, false, false];
+  let [hasChangedUsers, lacksUsers, confirmsUsers, dependsOnFlags] = [false, false, false, false];
   let comparison =
     after === witness?.index ? yield* compare(disk, sources, target, witness) : "none";
   // A starting member must keep responding to probes and signals.
@@ -98,6 +100,12 @@ export function* replay(
     if (entry.term < backend.term) break;
     const { isEnabled: wasEnabled, revision: oldAuthRevision } = state.authStore;
     const isRejected = yield* applyOffline(state, backend, entry);
+    if (entry.type !== EntryType.EntryNormal) {
+      const { type, nodeId } = confChangeOf(entry);
+      const { learners } = state.members.confState();
+      const isOnlyLearner = learners.length === 1 && learners[0] === nodeId;
+      dependsOnFlags ||= type === ConfChangeType.ConfChangeAddLearnerNode && !isOnlyLearner;
+    }
     const request = requestOf(entry);
     const { isEnabled, revision } = state.authStore;
     hasChangedUsers ||= revision !== oldAuthRevision || isEnabled !== wasEnabled;
@@ -114,6 +122,7 @@ export function* replay(
       doubtful ??= entry;
     if (entry.index === witness?.index) comparison = yield* compare(disk, sources, target, witness);
     const isConfirmed = entry.index === witness?.index && comparison === "match";
+    if (isConfirmed) dependsOnFlags = false;
     if (isConfirmed && witness.hasChecksums) ourTerm = entry.term;
     if (isConfirmed || (hasOurRules && doubtful?.term === entry.term)) doubtful = undefined;
     if (clock.monotonicMs() < pauseAtMs) continue;
@@ -128,9 +137,12 @@ export function* replay(
   return {
     index: backend.appliedIndex,
     revision: state.mvcc.currentRevision,
-    rules: unknownIf(
-      doubtful,
-      `an older etcd may have applied the entries from ${doubtful?.index} on differently`,
+    rules: weakest(
+      unknownIf(
+        doubtful,
+        `an older etcd may have applied the entries from ${doubtful?.index} on differently`,
+      ),
+      unknownIf(dependsOnFlags, "the members depend on what --max-learners was at the time"),
     ),
     comparison,
     hasChangedUsers,
