@@ -15,7 +15,7 @@ import { IdentityFile } from "../auto-join/identity-file.ts";
 import { type MemberOptions, minLeaseTtlSeconds } from "../options.ts";
 import { checkV2Keys } from "../snapshots/v2-data.ts";
 import { type Inspection, inspect } from "./inspect/inspection.ts";
-import { lastResort, mayBeOperatorsFile, nextStep, planFor } from "./judge/plan.ts";
+import { isRejected, lastResort, nextStep, planFor } from "./judge/plan.ts";
 import { judge } from "./judge/verdict.ts";
 import { type Rebuilt, rebuild } from "./rebuild/rebuild.ts";
 import type { RebuildDeps } from "./rebuild/scratch.ts";
@@ -115,7 +115,8 @@ function* repair(deps: StartupRepairDeps, failure: Error): Task<string | undefin
  * @throws Error with the reason why it needs an operator
  */
 export function* rebuildExactly(deps: RebuildDeps, inspection: Inspection): Task<Rebuilt> {
-  if (mayBeOperatorsFile(inspection)) {
+  const { isOutdated, commits } = inspection.database;
+  if (isRejected(inspection) || (isOutdated && commits[0]?.hasRoot && !inspection.received)) {
     throw new Error(
       'an operator may have put it there; to return to a backup, see "etcdctl runbook restore"',
     );

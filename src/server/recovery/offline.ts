@@ -459,21 +459,13 @@ export function* recoverFile(
     inspect(disk, { dataDir: path, walDir: undefined }, { file }),
   );
   try {
-    const { facts, ...rest } = yield* rebuild(deps, inspection, {
-      path,
-      lastIndex: 0,
-      mode: "salvage",
-    });
+    const rebuilt = yield* rebuild(deps, inspection, { path, lastIndex: 0, mode: "salvage" });
     const end = { status: "unknown", reason: "the file may have had later writes" } as const;
-    const report = yield* reportOn(
-      deps,
-      { ...rest, facts: { ...facts, end } },
-      { ...options, path },
-    );
+    const facts = { ...rebuilt.facts, end };
+    const report = yield* reportOn(deps, { ...rebuilt, facts }, { ...options, path });
     yield* withBackend(deps, path, function* (backend) {
       // A history with gaps must not be readable, and must not pass for a state of the old log.
-      if (report.verdict !== "exact")
-        startAtRevision(backend, silentLogger, currentRevision(backend) + 1);
+      startAtRevision(backend, silentLogger, currentRevision(backend) + 1);
       backend.resetApplied(0, 0);
       yield* commit(backend);
       const snapshot = yield* backend.openSnapshot();

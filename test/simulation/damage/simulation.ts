@@ -12,7 +12,6 @@ import { UnusableDataError } from "../../../src/base/unusable-data-error.ts";
 import type { Member } from "../../../src/server/member/member.ts";
 import { inspect } from "../../../src/server/recovery/inspect/inspection.ts";
 import { scanPages } from "../../../src/server/recovery/inspect/page-scan.ts";
-import { mayBeOperatorsFile } from "../../../src/server/recovery/judge/plan.ts";
 import { readAppliedIndex } from "../../../src/storage/store.ts";
 import { NO_SNAPSHOT, newestSnapshotsSteps, readLog } from "../../../src/storage/wal/read-log.ts";
 import { scanWal } from "../../../src/storage/wal/scan.ts";
@@ -254,10 +253,7 @@ export class DamageSimulation {
       this.#cluster.checks.expectWrongData(at);
     const isWalIntact = names.every((name) => /^(db|snap)-/.test(name));
     // An intact database that is older than the log may be an operator's.
-    const mayLookPlaced =
-      names.includes("db-old") ||
-      (names.includes("db-lost-flushes") &&
-        mayBeOperatorsFile(Job.runSync(inspect(disk, this.#cluster.optionsOf(at)))));
+    const mayLookPlaced = names.includes("db-old");
     // What is left of a database must confirm the rebuild, which takes its last root page.
     const [old, now] = [intact.get(DATABASE)!, image.get(DATABASE)];
     const pageOf = (bytes: Buffer, id: number) =>

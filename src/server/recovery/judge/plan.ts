@@ -57,17 +57,6 @@ export function isRejected({ database, members }: Inspection): boolean {
   return database.isSetAside && database.corruption === undefined && members.length > 1;
 }
 
-/** Reports whether an operator may have put the database there, which forbids a rebuild. */
-export function mayBeOperatorsFile(inspection: Inspection): boolean {
-  const { commits, corruption, isOutdated } = inspection.database;
-  const { appliedIndex = Infinity, hasKeys = false, membership } = commits[0] ?? {};
-  // A restored database shows the operator's intent even if it is damaged.
-  if (isOutdated && hasKeys && appliedIndex <= (membership?.members.length ?? 0)) return true;
-  const isIntact =
-    commits.length === 2 && corruption === undefined && lastAppliedIndex(commits) > 0;
-  return isIntact && (isOutdated || isRejected(inspection) || isForeign(inspection, commits[0]!));
-}
-
 /** A member that is still catching up is not in its database yet, but its peers are. */
 export function isForeign({ ids, wal, members }: Inspection, { membership }: Commit): boolean {
   if (ids === undefined || membership === undefined || membership.members.length === 0)

@@ -255,13 +255,11 @@ class Rebuild {
       const [commit] = readCommits(disk, path);
       if ((yield* compare(commit!.position)) !== "proven") return mayBeAhead(name);
     }
-    for (const stamp of records.stamps) {
-      if ((yield* compare(stamp)) === "differs")
-        return unknownIf(true, "a local record was written beside another WAL");
+    for (const position of [...records.stamps, database.commits[0]?.position]) {
+      if (position && (yield* compare(position)) === "differs")
+        return unknownIf(true, "the database or a local record was written beside another WAL");
     }
-    const [newest] = database.commits;
-    const differs = newest && (yield* compare(newest.position)) === "differs";
-    return differs ? mayBeAhead(database.path) : CONFIRMED;
+    return CONFIRMED;
   }
 
   /**
@@ -476,7 +474,10 @@ class Rebuild {
     const usable = { ...inspection };
     if (this.#hasForked) usable.wal = { ...wal, runs: [] };
     if (isOnBase) usable.database = { ...database, isOutdated: false, corruption: undefined };
-    const draft = yield* salvage(deps, usable, { ...this.#options, scan: merged, donated });
+    deps.disk.remove(path);
+    const draft = yield* withBackend(deps, path, (backend) =>
+      salvage(deps, usable, { ...this.#options, backend, scan: merged, donated }),
+    );
     // The base's checksum is our own, and does not vouch for what it was made from.
     const { facts } = base && isOnBase ? base : draft;
     const history = weakest(

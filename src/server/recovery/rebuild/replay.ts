@@ -159,12 +159,15 @@ function* compare(
   witness: Root,
 ): Task<Replayed["comparison"]> {
   yield* commit(backend);
+  const replayed = (name: SmallBucket): [Uint8Array, Uint8Array][] => {
+    const pairs: [Uint8Array, Uint8Array][] = [];
+    backend.forEach(name, (key, value) => void pairs.push([Buffer.from(key), Buffer.from(value)]));
+    return pairs;
+  };
   const isEqual = (name: SmallBucket): boolean => {
     const { entries, isComplete } = readBucket(witness, name);
-    let count = 0;
-    backend.forEach(name, () => void count++);
     return (
-      (count === entries.length || !isComplete) &&
+      (replayed(name).length === entries.length || !isComplete) &&
       entries.every(([key, value]) => {
         const found = backend.get(name, key);
         return found && (!AUTH_BUCKETS.includes(name) || Buffer.compare(found, value) === 0);
@@ -172,15 +175,9 @@ function* compare(
     );
   };
   // The stored checksum can confirm the replayed users even if the witness's own are damaged.
-  const withReplayedUsers = verifiedRecordsChecksum(witness, (name) => {
-    if (!AUTH_BUCKETS.includes(name)) return undefined;
-    const entries: [Uint8Array, Uint8Array][] = [];
-    backend.forEach(
-      name,
-      (key, value) => void entries.push([Buffer.from(key), Buffer.from(value)]),
-    );
-    return entries;
-  });
+  const withReplayedUsers = verifiedRecordsChecksum(witness, (name) =>
+    AUTH_BUCKETS.includes(name) ? replayed(name) : undefined,
+  );
   const stored = withReplayedUsers ?? verifiedRecordsChecksum(witness);
   const hasSameUsers = withReplayedUsers !== undefined || AUTH_BUCKETS.every(isEqual);
   const isSameLog = witness.requestId === backend.requestId || witness.requestId === 0;

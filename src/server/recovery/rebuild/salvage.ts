@@ -23,7 +23,7 @@ import { Doubts } from "./doubts.ts";
 import { LogEvidence } from "./log-evidence.ts";
 import { redo } from "./redo.ts";
 import { compareWithLog, replay } from "./replay.ts";
-import { commit, loadOffline, type RebuildDeps, withBackend } from "./scratch.ts";
+import { commit, loadOffline, type RebuildDeps } from "./scratch.ts";
 
 /** A scratch database, and what is known about it. */
 export interface Draft {
@@ -41,6 +41,8 @@ export interface Draft {
 }
 
 interface SalvageOptions {
+  /** A new database, and its path. */
+  readonly backend: Backend;
   readonly path: string;
   readonly lastIndex: number;
   /** Its leaves are released, because the key index needs their memory. */
@@ -61,58 +63,26 @@ export function otherHistoryError({ database }: Inspection): Error {
 export function* salvage(
   deps: RebuildDeps,
   sources: Inspection,
-  options: SalvageOptions,
+  { path, backend, lastIndex, scan: own, donated }: SalvageOptions,
 ): Task<Draft> {
   const { disk, clock, onProgress } = deps;
-  const { path, lastIndex, scan: own } = options;
+  const { wal, database } = sources;
+  const neededBytes = database.exists ? fileSizeBytes(disk, database.path) : 0;
+  checkDiskSpace(disk, dirname(path), "the recovery", neededBytes, /* reserved */ 0);
+  const { treeRevision, isWellFormed } = own;
   const [root] = own.roots;
   const checksum = root && verifiedRecordsChecksum(root);
-  const evidence = new LogEvidence(sources.wal);
+  const evidence = new LogEvidence(wal);
   yield* runInSlices(clock, evidence.read(entriesOf(deps, sources, 0, lastIndex)));
-  const scan = { ...own, leaves: [...own.leaves, ...options.donated] };
+  const scan = { ...own, leaves: [...own.leaves, ...donated] };
   const treeChecksum = yield* runInSlices(clock, surveyRecords({ scan, evidence, onProgress }));
   if (treeChecksum === checksum) {
     // The tree is complete, so an older state or a free page could only add doubts.
     scan.leaves = own.leaves.filter(
-      (leaf) => leaf.standing === "current" || leaf.lastMain > (scan.treeRevision ?? 0),
+      (leaf) => leaf.standing === "current" || leaf.lastMain > (treeRevision ?? 0),
     );
   }
   own.leaves = [];
-  disk.remove(path);
-  const neededBytes = sources.database.exists ? fileSizeBytes(disk, sources.database.path) : 0;
-  checkDiskSpace(disk, dirname(path), "the recovery", neededBytes, /* reserved */ 0);
-  return yield* withBackend(deps, path, (backend) =>
-    fill(deps, sources, { ...options, scan, backend, evidence, checksum }),
-  );
-}
-
-function* entriesOf(
-  { onProgress }: RebuildDeps,
-  { disk, wal }: Inspection,
-  after: number,
-  last: number,
-): Generator<WalEntry, void> {
-  const first = Math.max(after, wal.runs[0]?.firstIndex ?? 0);
-  for (const entry of readEntries(disk, wal, { after, last })) {
-    if (entry.index % 64 === 0) onProgress?.(entry.index - first, last - first, "reading the WAL");
-    yield entry;
-  }
-}
-
-function* fill(
-  deps: RebuildDeps,
-  sources: Inspection,
-  options: SalvageOptions & {
-    backend: Backend;
-    evidence: LogEvidence;
-    checksum?: number | undefined;
-  },
-): Task<Draft> {
-  const { clock, onProgress } = deps;
-  const { wal, database } = sources;
-  const { path, lastIndex, scan, backend, evidence, checksum } = options;
-  const { treeRevision, isWellFormed } = scan;
-  const [root] = scan.roots;
   // The checksum shows that an unreadable bucket was empty, so no older root may stand in for it.
   const roots = checksum === undefined ? scan.roots : [root!];
   const index = root?.index ?? 0;
@@ -221,4 +191,17 @@ function* fill(
       end: contradictedIf(!isEndKnown, "the last writes could not be confirmed"),
     },
   };
+}
+
+function* entriesOf(
+  { onProgress }: RebuildDeps,
+  { disk, wal }: Inspection,
+  after: number,
+  last: number,
+): Generator<WalEntry, void> {
+  const first = Math.max(after, wal.runs[0]?.firstIndex ?? 0);
+  for (const entry of readEntries(disk, wal, { after, last })) {
+    if (entry.index % 64 === 0) onProgress?.(entry.index - first, last - first, "reading the WAL");
+    yield entry;
+  }
 }
