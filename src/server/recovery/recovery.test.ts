@@ -129,6 +129,17 @@ test("a restore without --wal-dir is not undone even if its database is destroye
   assert.match(await startupError(cluster), /a second WAL/);
 });
 
+test("a restored database that was copied in alone is not rebuilt over, even if damaged", async () => {
+  const cluster = TestCluster.started({ size: 1, options: { snapshotCount: 1000 } });
+  const disk = cluster.diskOf(1);
+  const bytes = writeTwice(cluster, "k", 15).get(DATABASE)!;
+  const other = new TestCluster({ size: 1 });
+  restoreMember(other.world, other.node(1).machine, { bytes }, other.optionsOf(1));
+  replaceFile(disk, DATABASE, readFile(other.diskOf(1), DATABASE));
+  replaceInDatabase(cluster, "\x03k/0", "\xffk/0");
+  assert.match(await startupError(cluster), /restored without its WAL/);
+});
+
 test("a second WAL prevents an automatic rebuild", async () => {
   const cluster = TestCluster.started({ size: 1, options: { ...SMALL, walDir: "/wal" } });
   write(cluster, "k", 15);

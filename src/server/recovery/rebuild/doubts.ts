@@ -1,6 +1,6 @@
 // The keys and revisions that a salvage cannot vouch for.
 
-/** If more keys than this are in doubt, the report casts doubt on all revisions instead. */
+/** Beyond this, the report names only unauthorized changes, and casts doubt on all revisions. */
 export const MAX_LISTED_KEYS = 100_000;
 
 /** Both ends are inclusive. `to` may be Infinity. */
@@ -65,7 +65,8 @@ export class Doubts {
   readonly unlisted: Set<KeyDoubt> = new Set();
 
   addKey(key: string, doubt: KeyDoubt): void {
-    if (this.keys.size < MAX_LISTED_KEYS || this.keys.has(key)) this.keys.set(key, doubt);
+    const hasRoom = this.keys.size < MAX_LISTED_KEYS || this.keys.has(key);
+    if (hasRoom || doubt === "unauthorized") this.keys.set(key, doubt);
     else this.unlisted.add(doubt);
   }
 

@@ -199,7 +199,7 @@ class Rebuild {
         (database.isOutdated || database.isLeftover) && !inspection.received,
         "no current database confirms the WAL's end",
       ),
-      yield* this.#checkOtherFiles(),
+      yield* this.#checkOtherFiles(scan),
       unknownIf(!hasLastCommit, "the database's last commit is unreadable, so it may be ahead"),
       contradictedIf(
         isBehindPages(draft),
@@ -242,7 +242,7 @@ class Rebuild {
   }
 
   /** Every file must be understood, and must show neither a later write nor another log. */
-  *#checkOtherFiles(): Task<Fact> {
+  *#checkOtherFiles({ roots }: PageScan): Task<Fact> {
     const inspection = this.#inspection;
     const { disk, database, records, unknownFile } = inspection;
     const compare = (position: Position) =>
@@ -255,7 +255,11 @@ class Rebuild {
       const [commit] = readCommits(disk, path);
       if ((yield* compare(commit!.position)) !== "proven") return mayBeAhead(name);
     }
-    for (const position of [...records.stamps, database.commits[0]?.position]) {
+    // A root beyond the last commit is left over from a crash, or from before a restore.
+    const last = database.commits[0]?.position;
+    if (last?.index && last.index < (roots[0]?.index ?? 0) && (yield* compare(last)) !== "proven")
+      return unknownIf(true, `${database.path} may have been restored without its WAL`);
+    for (const position of [...records.stamps, last]) {
       if (position && (yield* compare(position)) === "differs")
         return unknownIf(true, "the database or a local record was written beside another WAL");
     }

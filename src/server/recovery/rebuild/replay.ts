@@ -187,7 +187,7 @@ function* compare(
     isWhole &&
     isSameLog &&
     hasSameUsers &&
-    [Bucket.lease, Bucket.alarm, Bucket.members].every(isEqual)
+    [Bucket.lease, Bucket.alarm, Bucket.members, Bucket.membersRemoved].every(isEqual)
   ) {
     const sums = withFile(disk, path, (file) =>
       storedChecksums(View.open(file, readValidMetas(file)[0]!)),
