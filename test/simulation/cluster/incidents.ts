@@ -141,7 +141,9 @@ const FAULTS = {
     const end = (): void => {
       hasEnded = true;
     };
-    return { ...impairLinks(scene, `down for ${downMs} ms`, "link-lossy", flap), end };
+    const fault = impairLinks(scene, `down for ${downMs} ms`, "link-lossy", flap);
+    // Without pre-vote, the member's return causes an election, which can cost a second snapshot.
+    return { ...fault, end, earlyCodes: [...NETWORK, "repeated-snapshots"] };
   },
 
   smallPackets(scene: Scene): Fault {
