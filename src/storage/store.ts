@@ -223,8 +223,8 @@ export class Store {
   }
 
   /**
-   * Returns what `bbolt check` would report for the last committed state, and any malformed value or
-   * checksum mismatch. It blocks until the whole file is read, so a serving member must not call it.
+   * Returns what `bbolt check` would report for the last commit, and any malformed value or
+   * checksum mismatch. It blocks until the whole file is read, so it must not run while serving.
    */
   checkIntegrity(): string[] {
     const { freelist, view } = this.db;
