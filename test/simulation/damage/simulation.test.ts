@@ -6,8 +6,11 @@ import { SEED } from "../../support/seed.ts";
 import { DamageSimulation } from "./simulation.ts";
 
 const SEED_COUNT = Number(process.env["DAMAGE_SEEDS"] ?? 4);
-/** The member starts from an index checkpoint, and a later record is damaged. */
-const REGRESSION_SEEDS = [950491739, 950491971];
+/**
+ * In the first two, the member starts from an index checkpoint, and a later record is damaged. In
+ * the third, a purged segment is the only sign that the WAL has lost its end.
+ */
+const REGRESSION_SEEDS = [950491739, 950491971, 472882248];
 
 for (const seed of [
   ...REGRESSION_SEEDS,

@@ -12,6 +12,7 @@ import { UnusableDataError } from "../../../src/base/unusable-data-error.ts";
 import type { Member } from "../../../src/server/member/member.ts";
 import { inspect } from "../../../src/server/recovery/inspect/inspection.ts";
 import { scanPages } from "../../../src/server/recovery/inspect/page-scan.ts";
+import { Records } from "../../../src/storage/local-record-table.ts";
 import { readAppliedIndex } from "../../../src/storage/store.ts";
 import { NO_SNAPSHOT, newestSnapshotsSteps, readLog } from "../../../src/storage/wal/read-log.ts";
 import { scanWal } from "../../../src/storage/wal/scan.ts";
@@ -19,7 +20,7 @@ import { encodeLeaseRevokeRequest } from "../../../src/wire/generated/messages/r
 import { encodeCompactionRequest } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import { require } from "../cluster/violation.ts";
-import { DATABASE, PAGE_BYTES, readFile } from "../corruption.ts";
+import { DATABASE, PAGE_BYTES, readFile, recordsOf } from "../corruption.ts";
 import { Rule as JoinRule } from "../features/auto-join.ts";
 import { runRecover } from "../restoring.ts";
 import type { SimDisk } from "../sim-disk.ts";
@@ -117,7 +118,10 @@ export class DamageSimulation {
       for (const at of victims) this.#launch(at);
     }
     const serving = this.#observe(mustReturn ? HEAL_MS : SETTLE_MS);
-    require(!mustReturn || serving.length === cluster.size, Rule.Returns, () => `${this.faults}`);
+    // A single member that has started on damaged files needs an operator (`recordDoubtfulEnd`).
+    const hasRun = cluster.size === 1 && recordsOf(cluster.diskOf(1)).read(Records.doubtfulEnd);
+    require(!mustReturn || hasRun === true || serving.length === cluster.size, Rule.Returns, () =>
+      `${this.faults}`);
     for (const { kind, text } of serving.flatMap(({ events }) => events.list())) {
       if (kind === "repair") this.outcomes.add(text);
     }
@@ -269,7 +273,8 @@ export class DamageSimulation {
         !root!.isCompacting &&
         rootIds.every((id) => pageOf(now, id).equals(pageOf(old, id)))
       : !wal.snapshots.at(-1)?.index;
-    return isWalIntact && isProvable && !mayLookPlaced && !before.isTorn && isComplete(disk);
+    const mayBeCut = before.isTorn || wal.isLastSegmentFull;
+    return isWalIntact && isProvable && !mayLookPlaced && !mayBeCut && isComplete(disk);
   }
 
   #hasTrace(disk: SimDisk, names: readonly string[], lastIndex: number): boolean {

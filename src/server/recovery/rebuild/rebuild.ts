@@ -24,6 +24,7 @@ import {
 import { pageEvidence } from "../inspect/leaf-merge.ts";
 import { type Leaf, type PageScan, scanPages } from "../inspect/page-scan.ts";
 import {
+  findHole,
   findLoss,
   findStrayFile,
   isForeign,
@@ -219,6 +220,7 @@ class Rebuild {
         inspection.truncatedIndex >= (inspection.received?.appliedIndex || pages.index || 1),
         "the WAL was truncated (*.wal.broken), and the database has not been used since",
       ),
+      unknownIf(findHole(inspection), "the WAL is damaged, so it may have lost its end too"),
       unknownIf(mayLag, "the other members may have continued without this member"),
     );
     const stray = findStrayFile(inspection);
