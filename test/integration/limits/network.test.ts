@@ -140,6 +140,8 @@ async function run(t: TestContext, seed: number): Promise<void> {
         tls: { ca: ca.cert },
         username: "app",
         password: PASSWORD,
+        // A login waits for its member to catch up, which is slow under small limits.
+        dialTimeoutMs: 60_000,
       }),
   );
   t.after(async () => {
