@@ -143,8 +143,8 @@ export async function runRecover(
   const machine = cluster.world.machine(BigInt(at));
   const { disk, clock } = cluster.node(at).isRunning ? machine : machine.start();
   const random = cluster.world.random.fork("recover");
-  const { dataDir, walDir } = cluster.optionsOf(at);
-  const options = { dataDir, walDir, bumpRevision: 1_000_000_000, ...overrides };
+  const { dataDir, walDir, walSegmentBytes } = cluster.optionsOf(at);
+  const options = { dataDir, walDir, walSegmentBytes, bumpRevision: 1_000_000_000, ...overrides };
   const recovery = new Recovery(
     { disk, clock, random, openBackups: async () => cluster.archive.bucket },
     options,

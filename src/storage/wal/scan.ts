@@ -26,7 +26,7 @@ import {
   WINDOW_BYTES,
 } from "./read-log.ts";
 import { RecordType, type WalEntry } from "./record.ts";
-import { listSegments, type SegmentName, WalError } from "./segment.ts";
+import { listSegments, SEGMENT_BYTES, type SegmentName, WalError } from "./segment.ts";
 
 /**
  * Every startup reads this much after the end of the log, and samples the rest of the segment.
@@ -68,8 +68,8 @@ export interface WalScan {
   readonly hasStartSegment: boolean;
   /** False if a hole may have held the latest vote or the last entries. */
   readonly isEndIntact: boolean;
-  /** True if the last segment has no preallocated space left, so a successor may be missing. */
-  readonly isLastSegmentFull: boolean;
+  /** True if the last segment is full or lacks its preallocated size, so more may have followed. */
+  readonly mayBeTruncated: boolean;
   /** True if an intact segment is not continued by the next one. */
   readonly hasChainBreak: boolean;
   /** Where the last write begins to be incomplete, if a crash can explain that. */
@@ -83,6 +83,7 @@ interface ScanOptions {
   readonly appliedIndex?: number;
   /** Scans the segments that were set aside under this name instead. */
   readonly suffix?: string;
+  readonly segmentBytes?: number | undefined;
   /** By path, the offsets of the bad blocks for which the disk has returned zeros so far. */
   readonly unreadable?: ReadonlyMap<string, ReadonlySet<number>>;
 }
@@ -91,11 +92,11 @@ interface ScanOptions {
 export function* scanWal(
   disk: Disk,
   directory: string,
-  { appliedIndex = 0, suffix = "", unreadable }: ScanOptions = {},
+  { appliedIndex = 0, suffix = "", unreadable, segmentBytes = SEGMENT_BYTES }: ScanOptions = {},
 ): Steps<WalScan> {
   const segments = disk.isDirectory(directory) ? listSegments(disk, directory, suffix) : [];
   const scanner = new Scanner(appliedIndex);
-  let isLastSegmentFull = false;
+  let mayBeTruncated = false;
   for (const segment of segments) {
     const path = `${directory}/${segment.name}`;
     const file = disk.open(path, { mode: "read" });
@@ -103,12 +104,12 @@ export function* scanWal(
       const isLast = segment === segments.at(-1);
       const reader = new SegmentReader({ file, isLast, crc: 0, verifyEntries: true });
       yield* scanner.scan(reader, { ...segment, path, isLast, unreadable });
-      isLastSegmentFull = reader.offset >= file.sizeBytes();
+      mayBeTruncated = reader.offset >= segmentBytes || file.sizeBytes() !== segmentBytes;
     } finally {
       file.close();
     }
   }
-  return { ...scanner.result(segments), isLastSegmentFull };
+  return { ...scanner.result(segments), mayBeTruncated };
 }
 
 /** Returns the term of a readable entry or snapshot. */
@@ -270,7 +271,7 @@ class Scanner {
     this.#previous = { segment, crc: reader.crc };
   }
 
-  result(segments: readonly SegmentName[]): Omit<WalScan, "isLastSegmentFull"> {
+  result(segments: readonly SegmentName[]): Omit<WalScan, "mayBeTruncated"> {
     const commit = this.#hardState?.commit ?? 0;
     const snapshots = this.#snapshots
       .filter(({ index }) => index <= commit)

@@ -216,7 +216,8 @@ export class DamageSimulation {
     const random = this.#random;
     const disk = this.#cluster.diskOf(at);
     const intact = imageOf(disk);
-    const wal = Job.runSync(scanWal(disk, WAL, {}));
+    const segmentBytes = this.#cluster.optionsOf(at).walSegmentBytes;
+    const wal = Job.runSync(scanWal(disk, WAL, { segmentBytes }));
     const [root] = Job.runSync(scanPages(DATABASE, { disk, wal, isWellFormed: true })).roots;
     const before = readStrictly(disk)!;
     this.#lastIndexes.set(at, before.lastIndex);
@@ -273,7 +274,7 @@ export class DamageSimulation {
         !root!.isCompacting &&
         rootIds.every((id) => pageOf(now, id).equals(pageOf(old, id)))
       : !wal.snapshots.at(-1)?.index;
-    const mayBeCut = before.isTorn || wal.isLastSegmentFull;
+    const mayBeCut = before.isTorn || wal.mayBeTruncated;
     return isWalIntact && isProvable && !mayLookPlaced && !mayBeCut && isComplete(disk);
   }
 

@@ -1,6 +1,7 @@
 // Copies of a data directory in memory, and the damage that disks do to them.
 
 import type { Disk } from "../../../src/io/io.ts";
+import { SEGMENT_BYTES } from "../../../src/storage/wal/segment.ts";
 import type { SimRandom } from "../../simulation/sim-random.ts";
 
 const PAGE_BYTES = 4096;
@@ -38,6 +39,9 @@ export function writeImage(disk: Disk, dataDir: string, image: Image): void {
   for (const [name, bytes] of image) {
     const file = disk.open(`${dataDir}/member/${name}`, { mode: "create" });
     file.writeBlocking(bytes, 0);
+    // An image omits most of a segment's preallocated space.
+    if (name.endsWith(".wal") && bytes.subarray(-ZEROS.length).equals(ZEROS))
+      file.truncate(SEGMENT_BYTES);
     file.close();
   }
 }

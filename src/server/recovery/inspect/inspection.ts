@@ -35,6 +35,7 @@ import { hasWal } from "../../../storage/wal/segment.ts";
 import { decodeMetadata } from "../../../wire/generated/messages/etcdserver.ts";
 import { EntryType } from "../../../wire/generated/messages/raft.ts";
 import { decodeLegacyRequest } from "../../../wire/legacy-request.ts";
+import type { MemberOptions } from "../../options.ts";
 import { replayMembers, snapFileMembers } from "../../snapshots/logged-members.ts";
 import { findV2Keys } from "../../snapshots/v2-data.ts";
 import { skippingBadBlocks, unlessDamaged, withFile } from "./damaged-reads.ts";
@@ -101,7 +102,8 @@ export interface Inspection {
     /** Computed from the newest commit's keys and values, if its tree is well-formed. */
     readonly checksum: number | undefined;
   };
-  readonly options: DataDirOptions & { readonly maxLearners?: number };
+  readonly options: DataDirOptions &
+    Partial<Pick<MemberOptions, "maxLearners" | "walSegmentBytes">>;
   readonly hasWal: boolean;
   /** True if the member has two directories, and one of them is empty. */
   readonly mayBeUnmounted: boolean;
@@ -176,7 +178,8 @@ export function* inspect(
   const database = yield* inspectDatabase(disk, path, unreadable);
   const [newest] = database.commits;
   const appliedIndex = lastAppliedIndex(database.commits);
-  const wal = yield* scanWal(disk, paths.wal, { appliedIndex, unreadable });
+  const segmentBytes = options.walSegmentBytes;
+  const wal = yield* scanWal(disk, paths.wal, { appliedIndex, unreadable, segmentBytes });
   const metadata = unlessDamaged(() => wal.metadata && decodeMetadata(wal.metadata));
   const snapshot = wal.snapshots.at(-1) ?? NO_SNAPSHOT;
   // Before etcd 3.5, a restore produced a database with keys but without an applied index.
