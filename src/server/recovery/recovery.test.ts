@@ -101,7 +101,7 @@ function stoppedWithoutDatabase(prefix: string, snapshotCount: number): TestClus
 test("a WAL that has lost its last segment is not taken for complete", async () => {
   const cluster = stoppedWithoutDatabase("k", 1000);
   cluster.diskOf(1).remove(segmentsOf(imageOf(cluster.diskOf(1))).at(-1)!);
-  assert.match(await startupError(cluster), /a later WAL segment may be missing/);
+  assert.match(await startupError(cluster), /the end of the WAL may be missing/);
 });
 
 test("a shortened last segment is not taken for complete, even if it ends with zeros", async () => {
@@ -109,7 +109,7 @@ test("a shortened last segment is not taken for complete, even if it ends with z
   const disk = cluster.diskOf(1);
   const path = segmentsOf(imageOf(disk)).at(-1)!;
   replaceFile(disk, path, readFile(disk, path).slice(0, -8));
-  assert.match(await startupError(cluster), /a later WAL segment may be missing/);
+  assert.match(await startupError(cluster), /the end of the WAL may be missing/);
 });
 
 test("a startup in quarantine does not hide that the last segment is lost", async () => {

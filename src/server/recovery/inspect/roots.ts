@@ -164,7 +164,10 @@ export function isAuthEnabledIn(root: Root): boolean | undefined {
   return value && value[0] === 1;
 }
 
-/** Returns the stored checksum of the records, if the other buckets match theirs. */
+/**
+ * Returns the stored checksum of the records, if the other buckets match theirs.
+ * @param substitute returns the entries to verify in place of a bucket's own, if any
+ */
 export function verifiedRecordsChecksum(
   root: Root,
   substitute?: (name: SmallBucket) => BucketContents["entries"] | undefined,

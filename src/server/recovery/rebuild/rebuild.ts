@@ -210,7 +210,7 @@ class Rebuild {
         inspection.records.hasDoubtfulEnd,
         "no scrub has passed since the files were last opened, which may have erased signs of lost writes",
       ),
-      unknownIf(wal.mayBeTruncated && !isNew, "a later WAL segment may be missing"),
+      unknownIf(wal.mayBeTruncated && !isNew, "the end of the WAL may be missing"),
       // A crash alone does not damage a database, so this write may have been acknowledged.
       unknownIf(
         mode !== "intact" && wal.tornOffset !== undefined,
