@@ -116,8 +116,8 @@ test("a startup in quarantine does not hide that the last segment is lost", asyn
   const cluster = stoppedWithoutDatabase("k", 1000);
   cluster.diskOf(1).remove(segmentsOf(imageOf(cluster.diskOf(1))).at(-1)!);
   replaceFile(cluster.diskOf(1), `${DATABASE}.corrupted`, new Uint8Array(0));
-  assert.match(await startupError(cluster), /segment may be missing/);
-  assert.match((await runRecover(cluster, 1)).report.reasons.join(), /segment may be missing/);
+  assert.match(await startupError(cluster), /WAL may be missing/);
+  assert.match((await runRecover(cluster, 1)).report.reasons.join(), /WAL may be missing/);
 });
 
 test("a segment from another cluster with the same IDs is not replayed automatically", async () => {
