@@ -24,6 +24,7 @@ const LONG_TIMEOUT = "QUORATE_TEST_MINUTES=60";
 const FULL_TEST = `QUORATE_TEST_FULL=1 ${LONG_TIMEOUT} ${WITH_EMBEDDED_NODE} npm test --`;
 const RUN = "node --import ./tools/register.js";
 const E2E = "npm run test:e2e --";
+const SIM = `${WITH_EMBEDDED_NODE} npm run sim --`;
 const CHROMIUM = { chromium: "chromium" };
 const FAULT_TOOLS = { curl: "curl", nft: "nftables", strace: "strace" };
 const IPROUTE = { ip: "iproute2" };
@@ -119,8 +120,8 @@ const JOBS: readonly Job[] = [
   },
   { name: "cpu-regression", command: `${WITH_EMBEDDED_NODE} ${RUN} bench/regression.ts` },
   { name: "fuzz", command: `${RUN} test/fuzz/run.ts --seconds 60` },
-  { name: "simulator", command: "npm run sim && npm run sim -- --minutes 15 --quiet" },
-  { name: "simulator-mutants", command: "npm run sim -- --mutants" },
+  { name: "simulator", command: `${SIM} && ${SIM} --minutes 15 --quiet` },
+  { name: "simulator-mutants", command: `${SIM} --mutants` },
   { name: "auto-join", command: `${E2E} auto-join` },
   { name: "mixed-soak", command: `${E2E} mixed-soak 5 && ${E2E} mixed-soak 5 1 3.5.1` },
   { name: "outages", command: `${E2E} outages 10` },
