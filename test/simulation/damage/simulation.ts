@@ -105,6 +105,7 @@ export class DamageSimulation {
     const hasQuorum = victims.length === 1 && cluster.size > 1;
     const isWalIntact = this.faults.every((fault) => /db-|snap-/.test(fault));
     const mustReturn = canRebuild || (hasQuorum && (isWalIntact || this.#hasAutoJoin));
+    const isAloneWithDatabase = cluster.size === 1 && cluster.diskOf(1).exists(DATABASE);
 
     cluster.onFatal = (at, error) => {
       if (!(error instanceof UnusableDataError)) throw error;
@@ -119,7 +120,11 @@ export class DamageSimulation {
     }
     const serving = this.#observe(mustReturn ? HEAL_MS : SETTLE_MS);
     // A single member that has started on damaged files needs an operator (`recordDoubtfulEnd`).
-    const hasRun = cluster.size === 1 && recordsOf(cluster.diskOf(1)).read(Records.doubtfulEnd);
+    // That does not excuse one that has rebuilt them.
+    const hasRun =
+      isAloneWithDatabase &&
+      !cluster.diskOf(1).exists(`${DATABASE}.corrupted.old`) &&
+      recordsOf(cluster.diskOf(1)).read(Records.doubtfulEnd);
     require(!mustReturn || hasRun === true || serving.length === cluster.size, Rule.Returns, () =>
       `${this.faults}`);
     for (const { kind, text } of serving.flatMap(({ events }) => events.list())) {
@@ -372,8 +377,10 @@ export class DamageSimulation {
     const member = cluster.start(at);
     assert.ok(cluster.awaitReady(), "the recovered member does not serve");
     // A survivor is never exact, but if that is the only doubt, it must have all of its own log.
-    const isOnlySurvivor = report.reasons.every((reason) => reason.startsWith("the other members"));
-    if (report.verdict !== "exact" && !isOnlySurvivor) return;
+    const hasNoOtherDoubt = report.reasons.every((reason) =>
+      reason.startsWith("the other members"),
+    );
+    if (report.verdict !== "exact" && !hasNoOtherDoubt) return;
     // A follower's log may lack the last acknowledged entries without any damage.
     const required = this.#revisionAt(
       Math.min(this.#traceIndex, this.#lastIndexes.get(at) ?? report.index),
