@@ -1,3 +1,5 @@
+// @slow
+
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { test } from "node:test";

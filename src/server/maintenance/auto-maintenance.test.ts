@@ -1,4 +1,6 @@
 // The cases that test/simulation/space/ does not generate.
+//
+// @slow
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

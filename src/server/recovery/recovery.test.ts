@@ -1,5 +1,7 @@
 // Cases in which a member once took the lack of evidence for proof.
 // test/compat/damaged-past.test.ts has those that need etcd's files.
+//
+// @slow
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
