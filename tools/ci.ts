@@ -59,7 +59,6 @@ async function runSmallerJobs(): Promise<void> {
   const missing = missingPackages([CONSOLE]);
   if (missing.length === 0) await runner.run(CONSOLE);
   else runner.skip(CONSOLE, `install ${missing.join(" ")}, or set CI=1 to have that done`);
-  await foreground("backup-guide", "npm test -- test/integration/operate/pages -t 'backup guide'");
   // `npm start` must work on the Node.js that is installed.
   await foreground("source-build", "npm test -- test/integration/launcher");
 }

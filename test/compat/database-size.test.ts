@@ -2,8 +2,6 @@
 // value sizes. src/storage/bolt/node.test.ts covers the others with a model of bbolt's page
 // splitting.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";

@@ -1,8 +1,6 @@
 // Checks every etcd flag. A member must start with any value that etcd accepts, and must fail with
 // etcd's exit code and message for any value that etcd rejects.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { before, test } from "node:test";

@@ -4,8 +4,6 @@
 // Most tests need a mount namespace, and fail with an explanation if the kernel does not allow one.
 // The file size limit test needs no privileges.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { chmodSync, mkdirSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";

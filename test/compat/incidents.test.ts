@@ -1,8 +1,6 @@
 // Five incidents in which etcd's Go client misbehaves on a healthy cluster with authentication. The
 // operator's etcdctl knows only a member that none of the clients uses.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { mkdtempSync, rmSync } from "node:fs";

@@ -2,8 +2,6 @@
 // revision (packages/client/src/commit-once.ts). Every member must abort it, even a member that
 // skips the transaction's reads because it has no client to respond to.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";

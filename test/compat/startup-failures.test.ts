@@ -1,7 +1,5 @@
 // A failed startup must log one clear line, exit with an error code, and leave the data unchanged.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import {
   chmodSync,

@@ -4,8 +4,6 @@
 // byte-identical users, roles and auth revision. The auth state must also survive a switch of
 // binaries.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import { strict as assert } from "node:assert";
 import { join } from "node:path";
 import { test } from "node:test";

@@ -1,8 +1,6 @@
 // Runs a mixed cluster with TLS on all ports. Each member leads once, all must have the same data,
 // and all must reject the same clients.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { stockBinaries } from "../../../tools/stock.ts";

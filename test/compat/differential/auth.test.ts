@@ -1,8 +1,6 @@
 // Sends the same auth changes, and the same requests from the affected users, to both servers.
 // Compares authorization decisions, errors, and the order in which permissions are stored.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import fc from "fast-check";
 import { Client } from "../../../src/client/rpc/client.ts";
 import type { MemberProcess } from "../../support/member-process.ts";

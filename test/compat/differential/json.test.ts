@@ -1,7 +1,5 @@
 // Sends the same random bodies to both JSON gateways. Responses and errors must match exactly.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import fc from "fast-check";
 import { type JsonCall, jsonCalls } from "./json-requests.ts";
 import { testBoth } from "./server-pair.ts";

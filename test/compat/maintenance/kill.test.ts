@@ -2,8 +2,6 @@
 // must resume, the file must pass `bbolt check`, no temporary file may remain, and HashKV must
 // match an uninterrupted run. QUORATE_MAINTENANCE_KILLS sets the number of rounds per test.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { cpSync, existsSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";

@@ -1,8 +1,6 @@
 // Runs etcd's maintenance guide against Quorate, with the stock CLI and with ours. Apart from
 // numbers, the output must be the same as with stock etcd.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { mkdirSync, readFileSync, symlinkSync } from "node:fs";

@@ -1,7 +1,5 @@
 // Locks, elections, registrations, transactions and mirrors against a real member.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { mock, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";

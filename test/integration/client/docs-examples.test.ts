@@ -1,8 +1,6 @@
 // Checks that each example in docs/client.md compiles under strict settings, runs, and prints the
 // documented output.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { execFile, spawnSync } from "node:child_process";
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";

@@ -1,8 +1,6 @@
 // An application keeps working while one member is unhealthy, and recovers fully after a total
 // network outage. `npm run test:e2e -- outages` injects every fault for one minute.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";

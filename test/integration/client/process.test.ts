@@ -1,7 +1,5 @@
 // How the client affects the process that uses it.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { type EventEmitter, once } from "node:events";

@@ -2,8 +2,6 @@
 // history must be linearizable, no acknowledged write may be lost, and all members must end up with
 // the same data.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { describe } from "../../model/linearizability/history.ts";

@@ -1,7 +1,5 @@
 // Runs the commands of the guides in docs/guides.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";

@@ -1,8 +1,6 @@
 // Injects each runbook's failure, then runs its commands. test/e2e/lifecycle.ts combines the
 // runbooks on one cluster, and test/e2e/kubeadm-runbooks.ts runs their kubeadm variants.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { execFileSync, spawnSync } from "node:child_process";
 import { test } from "node:test";

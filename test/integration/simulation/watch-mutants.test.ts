@@ -1,5 +1,3 @@
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { mutants } from "../../simulation/watch/mutants.ts";

@@ -1,7 +1,7 @@
 // Runs the first AUTO_JOIN_SEEDS seeds of the random simulation. The nightly run sets it to 1,000.
 // To replay a seed, select its test: `-t '^seed 42$'`.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
+// @slow
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

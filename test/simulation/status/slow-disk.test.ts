@@ -1,6 +1,6 @@
 // What a cluster reports about a slow disk, and when its leader gives up leadership because of one.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
+// @slow
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
