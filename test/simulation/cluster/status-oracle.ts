@@ -198,7 +198,8 @@ export class StatusOracle {
       if (!isDue && isWaiting && this.#hasHitLeader) continue;
       // From the first large write, however late, such a leader commits nothing until it resigns.
       const blocksCommits = this.#hasHitLeader && fault.codes.includes("link-mtu");
-      if (blocksCommits && hasStalled && hasCode(problem, "writes-not-committing")) continue;
+      const isStall = hasCode(problem, "writes-not-committing", "member-not-serving");
+      if (blocksCommits && hasStalled && isStall) continue;
       this.#reject("misattributed", fault.description, problem);
     }
   }
