@@ -37,6 +37,7 @@ const SKIPPED: readonly (readonly [RegExp, string])[] = [
   [/^TestEtcdPeer(Multi)?CNAuth/, "Node.js sends no alert for a rejected certificate"],
   [/^TestEtcdPeerLocalAddr/, "OpenSSL treats its certificates as self-signed"],
   [/^TestNoMetricsMissing/, "it requires the Go runtime's metrics"],
+  [/^TestV2DeprecationNotYet/, "we accept this value, because it is the default of etcd 3.5"],
 ];
 
 /** Tests that expect NOSPACE to last with live data below 90%, which auto-maintenance prevents. */
