@@ -654,7 +654,7 @@ function symptomMetrics({ health, metrics: { requests } }: Member): Metric[] {
         },
       ],
       quorate_caught_up: [
-        "0 from a startup, an election, or 5 seconds of being paused or without a leader, until this member has caught up with a leader that has committed an entry.",
+        "0 from a startup, an election, or 5 seconds of being paused, blocked or leaderless, until this member has caught up with a leader that has committed an entry.",
         () => Number(health.isCaughtUp),
       ],
     }),

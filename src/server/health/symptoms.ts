@@ -26,7 +26,11 @@ function writeSymptoms(cluster: Cluster): KnownProblem[] {
   // A deposed leader may not have noticed yet, so there can be several.
   const leaders = reporting.filter(({ id, report }) => report.leaderId === id);
   const waitsMs = leaders.map(({ report }) => report.waits?.commitMs ?? 0);
-  if (!hasQuorum) {
+  // A follower with a hung disk keeps naming a leader that is gone.
+  const hasLostLeader =
+    leaders.length === 0 &&
+    cluster.voters.every((one) => !one.reachable || isLongWait(one.report?.waits?.commitMs ?? 0));
+  if (!hasQuorum || hasLostLeader) {
     const details = [`${reporter} has no leader, or cannot reach a quorum.`];
     return [newProblem("writes-not-committing", { summary: "writes cannot commit", details })];
   }

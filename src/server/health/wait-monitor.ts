@@ -75,6 +75,8 @@ export class WaitMonitor {
   get isCaughtUp(): boolean {
     const { clock, raft } = this.#deps;
     this.#absence.update(clock.monotonicMs());
+    // A hung disk pauses the election timer, so the loss of the leader would start no absence.
+    if (isLongWait(this.commitMs)) return false;
     return this.#absence.sinceMs === undefined && raft.termAt(raft.commit) === raft.term;
   }
 

@@ -60,6 +60,17 @@ test("a leader that resumes after a long pause does not end the alert", () => {
   assert.ok(isAlerting(cluster));
 });
 
+test("a follower with a hung disk does not vouch for a leader that is gone", () => {
+  const cluster = TestCluster.started({ size: 3, status: true });
+  cluster.diskOf(2).hang();
+  cluster.put(cluster.member(1), "a", "2");
+  cluster.world.runFor(50);
+  cluster.world.machine(1n).pause(60_000);
+  cluster.world.runFor(30_000);
+  assert.ok(cluster.member(2).status.hasLeader, "its election timer is paused");
+  assert.deepEqual([isAlerting(cluster), cluster.report(2).faultTolerance], [true, -1]);
+});
+
 for (const fault of ["pause", "partition"]) {
   test(`after a ${fault}, a member is not serving until it has caught up`, () => {
     const cluster = TestCluster.started({ size: 3, status: true });
