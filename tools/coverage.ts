@@ -49,7 +49,9 @@ const c8Options = [
 ];
 const testCommand = [process.execPath, ...TYPESCRIPT_ARGS, "tools/test.ts", ...tests];
 rmSync(OUTPUT, { recursive: true, force: true });
-const { status } = spawnSync("npm", ["exec", "--yes", "--", C8, ...c8Options, ...testCommand], {
+// Without --package, npm would inherit that option from the `npm exec` that selects Node.js.
+const c8 = ["exec", "--yes", `--package=${C8}`, "--", "c8"];
+const { status } = spawnSync("npm", [...c8, ...c8Options, ...testCommand], {
   cwd: ROOT,
   stdio: "inherit",
 });
