@@ -142,6 +142,7 @@ export const automationMutants: readonly Mutant[] = [
   {
     name: "archives to a nearly full data disk",
     violates: /^backups leave space for the WAL/,
+    overrides: onlyFault("targetFull"),
     inject: () => replace(DiskReserve.prototype, "isAtRisk", () => () => false),
   },
   {
