@@ -114,10 +114,7 @@ const JOBS: readonly Job[] = [
       `'${RUN} tools/coverage.ts && npm test -- test/integration/{launcher,process}'`,
   },
   { name: "integration-full", command: `${FULL_TEST} --tier integration` },
-  {
-    name: "unit-full",
-    command: `AUTO_JOIN_SEEDS=1000 DAMAGE_SEEDS=1000 SPACE_SEEDS=1000 ${FULL_TEST} --tier unit`,
-  },
+  { name: "unit-full", command: `${FULL_TEST} --tier unit` },
   { name: "cpu-regression", command: `${WITH_EMBEDDED_NODE} ${RUN} bench/regression.ts` },
   { name: "fuzz", command: `${RUN} test/fuzz/run.ts --seconds 60` },
   { name: "simulator", command: `${SIM} && ${SIM} --minutes 15 --quiet` },

@@ -1,14 +1,15 @@
-// Runs the first AUTO_JOIN_SEEDS seeds of the random simulation. The nightly run sets it to 1,000.
-// To replay a seed, select its test: `-t '^seed 42$'`.
+// Runs AUTO_JOIN_SEEDS seeds of the random simulation, from QUORATE_TEST_SEED on.
 
 // @slow
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { scaled } from "../../support/scale.ts";
+import { SEED } from "../../support/seed.ts";
 import { JoinSimulation } from "./simulation.ts";
 
-const SEED_COUNT = Number(process.env["AUTO_JOIN_SEEDS"] ?? 3);
+const SEED_COUNT = Number(process.env["AUTO_JOIN_SEEDS"] ?? scaled(3, 1000));
 
-for (let seed = 1; seed <= SEED_COUNT; seed++) {
+for (let seed = SEED; seed < SEED + SEED_COUNT; seed++) {
   test(`seed ${seed}`, () => assert.deepEqual([...new JoinSimulation(seed).run()], []));
 }

@@ -1,10 +1,11 @@
 // Runs the plans that once failed, and SPACE_SEEDS random ones from QUORATE_TEST_SEED on.
 
 import { test } from "node:test";
+import { scaled } from "../../support/scale.ts";
 import { SEED } from "../../support/seed.ts";
 import { type SpacePlan, simulateSpace } from "./simulation.ts";
 
-const SEED_COUNT = Number(process.env["SPACE_SEEDS"] ?? 2);
+const SEED_COUNT = Number(process.env["SPACE_SEEDS"] ?? scaled(2, 1000));
 /** These found WAL segments that were never purged, and a snapshot too large for a follower. */
 const KEPT_SEEDS = [6000036, 5000064];
 const PLAIN: SpacePlan = {
