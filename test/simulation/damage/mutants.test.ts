@@ -6,10 +6,10 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Recovery } from "../../../src/server/recovery/offline.ts";
 import { Backend } from "../../../src/storage/backend.ts";
-import { DataDir } from "../../../src/storage/data-dir.ts";
 import { SegmentReader } from "../../../src/storage/wal/read-log.ts";
 import { Violation } from "../cluster/violation.ts";
 import { replace } from "../mutants/replace.ts";
+import { SimDisk } from "../sim-disk.ts";
 import { DamageSimulation, Rule } from "./simulation.ts";
 
 const MAX_SEEDS = 1000;
@@ -43,12 +43,13 @@ const MUTANTS: readonly (readonly [name: string, rule: string, inject: () => () 
       }),
   ],
   [
-    "a rebuilt database is not installed",
+    "every automatic rebuild fails",
     Rule.Returns,
     () =>
-      replace(DataDir.prototype, "useDatabase", (useDatabase) => {
-        return function (this: DataDir, path) {
-          if (!path.includes("rebuilt")) useDatabase.call(this, path);
+      replace(SimDisk.prototype, "open", (open) => {
+        return function (this: SimDisk, path, options) {
+          if (path.endsWith("tmp-rebuilt.db")) throw new Error("injected");
+          return open.call(this, path, options);
         };
       }),
   ],
