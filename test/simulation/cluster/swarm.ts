@@ -190,6 +190,7 @@ const REAL_IN_DIAGNOSIS_RUNS: LimitValues = {
   MAX_ARCHIVE_QUEUE_BYTES: undefined,
   MIN_BUDGET_BYTES: undefined,
   MAX_COMPARISONS: undefined,
+  "archive-directory.ts:PAGE_SIZE": undefined,
   "boot.ts:MAX_MESSAGE_BYTES": undefined,
   MAX_INFLIGHT_MESSAGES: undefined,
   MAX_INFLIGHT_BYTES: undefined,
