@@ -29,6 +29,7 @@ function writeSymptoms(cluster: Cluster): KnownProblem[] {
   // A follower with a hung disk keeps naming a leader that is gone.
   const hasLostLeader =
     leaders.length === 0 &&
+    cluster.voters.some(({ report }) => report?.diskHung) &&
     cluster.voters.every((one) => !one.reachable || isLongWait(one.report?.waits?.commitMs ?? 0));
   if (!hasQuorum || hasLostLeader) {
     const details = [`${reporter} has no leader, or cannot reach a quorum.`];
