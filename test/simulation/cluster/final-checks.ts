@@ -264,16 +264,12 @@ const NEXT_SEGMENT = /^member\/wal\/(0|1|reused)\.tmp$/;
 
 /** Checks for leaks: temporary files must eventually be removed. */
 function awaitExpectedFiles(cluster: SimCluster): void {
-  // The members need not be clean at the same moment, because slow backups can always overlap.
-  const isUnclean = (node: SimNode): boolean =>
-    cluster.upNodes.includes(node) && unexpectedFiles(node).length > 0;
-  let unclean = cluster.upNodes.filter(isUnclean);
-  for (let left = RECOVERY_LIMIT_MS; left > 0 && unclean.length > 0; left -= RETRY_MS) {
+  const unexpected = (): string[] => cluster.upNodes.flatMap(unexpectedFiles);
+  for (let left = RECOVERY_LIMIT_MS; left > 0 && unexpected().length > 0; left -= RETRY_MS) {
     cluster.runFor(RETRY_MS);
-    unclean = unclean.filter(isUnclean);
   }
-  require(unclean.length === 0, "the data directory has only expected files", () =>
-    unclean.flatMap(unexpectedFiles).join(", "));
+  require(unexpected().length === 0, "the data directory has only expected files", () =>
+    unexpected().join(", "));
 }
 
 function unexpectedFiles({ number, machine: { disk }, member }: SimNode): string[] {
