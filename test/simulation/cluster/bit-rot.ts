@@ -62,7 +62,9 @@ export function corruptDatabase(
   const start = page * PAGE_BYTES;
   if (isLive && (page < 2 || bytes.readBigUInt64LE(start) !== BigInt(page))) return;
   cluster.count("corruptions");
-  if (!isLive) expectMismatch(cluster);
+  // A leader may have verified the page for a snapshot that it is still sending.
+  if (isLive) cluster.errorLines.allowSnapshotFailure(`page ${page} (offset ${start}): header`);
+  else expectMismatch(cluster);
   if (!isLive && random.oneIn(3)) {
     cluster.trace.add(`zero database page ${page} on m${node.number}`);
     zeroPage(disk, page);

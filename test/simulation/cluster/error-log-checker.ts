@@ -39,6 +39,7 @@ export const RECORDS_DELETED: RegExp = /^deleting local records/;
 export class ErrorLogChecker {
   readonly #justified = new Set<RegExp>();
   readonly #backupFailures = new Set<RegExp>(ALLOWED_BACKUP_FAILURES);
+  readonly #snapshotFailures = ["the member is stopping"];
 
   /** Allows a message for the rest of the run, because an injected fault justifies it. */
   allow(pattern: RegExp): void {
@@ -48,6 +49,11 @@ export class ErrorLogChecker {
   /** Like `allow`, for the failed backups whose reason matches. */
   allowBackupFailure(reason: RegExp): void {
     this.#backupFailures.add(reason);
+  }
+
+  /** Like `allow`, for the incoming snapshots that are rejected with an error containing `text`. */
+  allowSnapshotFailure(text: string): void {
+    this.#snapshotFailures.push(text);
   }
 
   check(
@@ -66,7 +72,8 @@ export class ErrorLogChecker {
       if (typeof value === "bigint") return value.toString(16);
       return value instanceof Error ? value.message : value;
     });
-    if (message === DISK_FAULT_WARNING && text.includes("the member is stopping")) return undefined;
+    if (message === DISK_FAULT_WARNING && this.#snapshotFailures.some((one) => text.includes(one)))
+      return undefined;
     if (BACKUP_FAILED.test(message)) {
       if ([...this.#backupFailures].some((reason) => reason.test(text))) return undefined;
       // A member can be without a leader for minutes, for example until the faults end.
