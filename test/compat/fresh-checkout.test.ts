@@ -1,8 +1,6 @@
 // Tests a fresh checkout on a host that has only Node.js and npm. PATH contains just these two and
 // the shell that npm needs.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { type ChildProcess, spawn, spawnSync } from "node:child_process";
 import { cpSync, mkdirSync, mkdtempSync, realpathSync, rmSync, symlinkSync } from "node:fs";

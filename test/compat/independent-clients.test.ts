@@ -1,6 +1,4 @@
 // Runs third-party Python and Node.js clients, installed from their registries, against a member.
-//
-// @nightly because it is too slow for the time budget of `.ci/run`.
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";

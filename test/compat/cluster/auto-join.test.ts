@@ -1,8 +1,6 @@
 // Member replacement in a cluster that includes stock etcd: by --auto-join with a shared secret
 // while etcd is the leader, and then by `etcdctl member replace`.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { once } from "node:events";

@@ -1,8 +1,6 @@
 // Two Quorate members and one etcd member cross 2^31 or 2^32 in every counter that only grows: the
 // revision, the Raft index and term, a key's version, the auth revision, the bbolt transaction ID
 // and the WAL sequence number. JavaScript's bitwise operators and typed arrays truncate there.
-//
-// @nightly because it is too slow for the time budget of `.ci/run`.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";

@@ -1,8 +1,6 @@
 // Quorate members join etcd clusters and vice versa, as voters and as learners that are promoted
 // later. Removed members must exit by themselves.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import { strict as assert } from "node:assert";
 import { test } from "node:test";
 import { variants } from "../../support/scale.ts";

@@ -2,8 +2,6 @@
 // during `etcdctl reclaim`. Afterward the file must pass `bbolt check`, and HashKV must match an
 // uninterrupted run. QUORATE_MAINTENANCE_KILLS sets the number of rounds per test.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { type ChildProcess, spawn, spawnSync } from "node:child_process";
 import { cpSync, existsSync, mkdirSync, readdirSync, rmSync } from "node:fs";

@@ -1,7 +1,5 @@
 // Tests the operations of `ProcessCluster` that other tests rely on for their verdicts.
 
-// @nightly because each membership change waits until the members have been connected for 5 s.
-
 import assert from "node:assert/strict";
 import { mkdtempSync } from "node:fs";
 import { join } from "node:path";

@@ -3,8 +3,6 @@
 //
 //   export AUTO_MAINTENANCE_DAYS=30 AUTO_MAINTENANCE_VERBOSE=1
 //   npm test -- test/integration/simulation/auto-maintenance.test.ts
-//
-// @nightly because it is too slow for the time budget of `.ci/run`.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -2,8 +2,6 @@
 // concurrently, and a defragmentation at startup. Recovery must produce the same store as an
 // uninterrupted run, with valid pages and no leftover files.
 
-// @nightly because it is too slow for the time budget of `.ci/run`.
-
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Member } from "../../../src/server/member/member.ts";
