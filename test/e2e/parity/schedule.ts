@@ -176,11 +176,18 @@ function generateClients(
   };
   const bystander = [episode.bystander];
   const steady = { perSecond: 3, timeoutMs: random.pick([1000, 3000]) };
+  // A slow voter delays a failover by two syncs. The random election timeout would then decide
+  // whether the shortest leases survive, in etcd too.
+  const { faults, leader } = episode;
+  const hasSlowFailover =
+    faults.some(({ kind, member }) => kind !== "slow disk" && member === leader) &&
+    faults.some(({ kind }) => kind === "slow disk");
+  const extraTtlSeconds = hasSlowFailover ? 2 : 0;
   for (const transport of ["grpc", "json"] as const) {
     add("put", MEMBERS, { ...steady, transport, valueBytes: random.pick([100, 10_000]) });
     add("lease", bystander, {
       transport,
-      ttlSeconds: random.pick(transport === "grpc" ? [4, 5] : [5, 10, 10]),
+      ttlSeconds: random.pick(transport === "grpc" ? [4, 5] : [5, 10, 10]) + extraTtlSeconds,
       durationMs: WARM_UP_MS - 1000,
     });
   }
