@@ -198,8 +198,11 @@ export class StatusOracle {
       if (!isDue && isWaiting && this.#hasHitLeader) continue;
       // From the first large write, however late, such a leader commits nothing until it resigns.
       const blocksCommits = this.#hasHitLeader && fault.codes.includes("link-mtu");
+      // Without pre-vote, a member behind a slow link can win and lose several terms in a row.
+      const repeatsElections =
+        fault.codes.includes("link-slow") && !fault.nodes[0]!.options.preVote;
       const isStall = hasCode(problem, "writes-not-committing", "member-not-serving");
-      if (blocksCommits && hasStalled && isStall) continue;
+      if ((blocksCommits || repeatsElections) && hasStalled && isStall) continue;
       this.#reject("misattributed", fault.description, problem);
     }
   }
