@@ -254,6 +254,7 @@ export class WatchScheduler {
 
   stop(): void {
     this.#pauseTimer?.cancel();
+    this.#store.stopCatchUp();
   }
 
   *#catchUp(): Task {

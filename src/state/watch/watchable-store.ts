@@ -348,6 +348,11 @@ export class WatchableStore {
     this.#catchUp.step();
   }
 
+  /** Called at shutdown, after the last `continueCatchUp`. */
+  stopCatchUp(): void {
+    this.#catchUp.stop();
+  }
+
   /**
    * Returns the number of unsynced watchers, their total and maximum lag in revisions, and the
    * bytes queued on all streams.
