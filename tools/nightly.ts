@@ -52,7 +52,7 @@ const JOBS: readonly Job[] = [
   { name: "large", command: `${E2E} large`, needs: { openssl: "openssl" } },
   { name: "compat-full", command: `${FULL_TEST} --tier compat` },
   { name: "etcd-tests", command: `${E2E} etcd-tests`, needs: IPROUTE },
-  { name: "etcd-robustness", command: `${E2E} robustness`, needs: IPROUTE },
+  { name: "etcd-robustness", command: `${E2E} robustness`, needs: { ...IPROUTE, nft: "nftables" } },
   {
     name: "monitoring",
     command: `${E2E} monitoring`,

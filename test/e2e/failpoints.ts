@@ -2,10 +2,6 @@
 // member. Neither Quorate nor etcd's release builds include it. This server accepts the requests
 // instead, and kills or pauses the whole process at about the time when etcd would hit the
 // failpoint.
-//
-// The tests' peer proxies hang after 16 failed connections. On a busy host, a killed member may
-// therefore restart too slowly to be reached again, and the test fails with `failed to find etcd
-// ready lines`.
 
 import { type FSWatcher, readFileSync, watch } from "node:fs";
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";

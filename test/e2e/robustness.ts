@@ -1,7 +1,7 @@
 // Runs etcd's robustness tests against Quorate. They inject faults into clusters of one and three
 // members, some of which may run etcd 3.6, under Kubernetes-like and other traffic. They then check
 // all responses and watch events against the members' WALs. Needs Go. As root it also needs
-// `unshare` and `ip`, and runs in its own network namespace to avoid port conflicts.
+// `unshare`, `ip` and `nft`, and runs in its own network namespace to avoid port conflicts.
 //
 //   npm run test:e2e -- robustness [PATTERN]      PATTERN selects tests: Regression/Issue15271
 //
@@ -38,7 +38,14 @@ process.exit(runsHere ? await run(process.argv[3] ?? ".") : runInOwnNetwork());
 
 /** Runs this script again in a new network namespace. */
 function runInOwnNetwork(): number {
-  const start = 'ip link set lo up && exec "$@"';
+  // The tests' peer proxies hang after 16 failed connections, which a slow restart would exceed.
+  // Without the resets from a closed peer port, a connection takes seconds to fail.
+  const start = `set -e
+    ip link set lo up
+    echo 1 > /proc/sys/net/ipv4/tcp_syn_retries
+    nft 'table inet test { chain output { type filter hook output priority 0;
+      tcp sport { 20001, 20006, 20011 } tcp flags rst tcp sequence 0 drop; }; }'
+    exec "$@"`;
   const args = [
     "--net",
     "sh",
