@@ -1,4 +1,6 @@
 // Go's own pprof tool reads the profiles of --enable-pprof over HTTP.
+//
+// @nightly because Go compiles the tool on first use, which takes more than a minute.
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";

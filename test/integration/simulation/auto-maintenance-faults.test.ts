@@ -2,6 +2,8 @@
 // is down when it should defragment, a cron job doing the same work, and a watcher that blocks
 // compaction for days.
 
+// @nightly because it is too slow for the time budget of `.ci/run`.
+
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Member } from "../../../src/server/member/member.ts";
