@@ -1,7 +1,8 @@
 // Runs etcd's robustness tests against Quorate. They inject faults into clusters of one and three
 // members, some of which may run etcd 3.6, under Kubernetes-like and other traffic. They then check
 // all responses and watch events against the members' WALs. Needs Go. As root it also needs
-// `unshare`, `ip` and `nft`, and runs in its own network namespace to avoid port conflicts.
+// `unshare`, `ip` and `nft`, and runs in its own network namespace to avoid port conflicts. Without
+// root, a slow restart can fail with `failed to find etcd ready lines`; see `runInOwnNetwork`.
 //
 //   npm run test:e2e -- robustness [PATTERN]      PATTERN selects tests: Regression/Issue15271
 //
@@ -39,7 +40,7 @@ process.exit(runsHere ? await run(process.argv[3] ?? ".") : runInOwnNetwork());
 /** Runs this script again in a new network namespace. */
 function runInOwnNetwork(): number {
   // The tests' peer proxies hang after 16 failed connections, which a slow restart would exceed.
-  // Without the resets from a closed peer port, a connection takes seconds to fail.
+  // Drop the TCP resets from closed peer ports, so that each attempt takes seconds to fail.
   const start = `set -e
     ip link set lo up
     echo 1 > /proc/sys/net/ipv4/tcp_syn_retries
