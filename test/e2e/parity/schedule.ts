@@ -180,14 +180,19 @@ function generateClients(
   // whether the shortest leases survive, in etcd too.
   const { faults, leader } = episode;
   const hasSlowFailover =
-    faults.some(({ kind, member }) => kind !== "slow disk" && member === leader) &&
-    faults.some(({ kind }) => kind === "slow disk");
-  const extraTtlSeconds = hasSlowFailover ? 2 : 0;
+    faults.some(
+      ({ kind, member }) => member === leader && kind !== "slow disk" && kind !== "graceful stop",
+    ) && faults.some(({ kind }) => kind === "slow disk");
+  const shortTtlSeconds = hasSlowFailover ? 7 : 5;
+  const ttlsSeconds = {
+    grpc: [shortTtlSeconds - 1, shortTtlSeconds],
+    json: [shortTtlSeconds, 10, 10],
+  };
   for (const transport of ["grpc", "json"] as const) {
     add("put", MEMBERS, { ...steady, transport, valueBytes: random.pick([100, 10_000]) });
     add("lease", bystander, {
       transport,
-      ttlSeconds: random.pick(transport === "grpc" ? [4, 5] : [5, 10, 10]) + extraTtlSeconds,
+      ttlSeconds: random.pick(ttlsSeconds[transport]),
       durationMs: WARM_UP_MS - 1000,
     });
   }

@@ -123,9 +123,12 @@ const FAULTS = {
 
   slowLink(scene: Scene): Fault {
     const extraMs = scene.random.pick([150, 400, 1200]);
-    return impairLinks(scene, `${extraMs} ms`, "link-slow", (self, peer) =>
+    const fault = impairLinks(scene, `${extraMs} ms`, "link-slow", (self, peer) =>
       scene.cluster.world.network.degrade(self, peer, { extraMs }),
     );
+    // Without pre-vote, a member whose messages outlast the election timeout disrupts every term.
+    const { preVote, electionMs } = scene.node.options;
+    return { ...fault, repeatsElections: !preVote && extraMs > electionMs };
   },
 
   flappingLink(scene: Scene): Fault {

@@ -79,6 +79,8 @@ export interface Fault {
   readonly nodes: readonly SimNode[];
   /** The codes that are true of `nodes` until there is enough history to name the cause. */
   readonly earlyCodes?: readonly ProblemCode[];
+  /** The fault can force several elections in a row, during which no write commits. */
+  readonly repeatsElections?: boolean;
   readonly end: () => void;
 }
 
@@ -198,11 +200,8 @@ export class StatusOracle {
       if (!isDue && isWaiting && this.#hasHitLeader) continue;
       // From the first large write, however late, such a leader commits nothing until it resigns.
       const blocksCommits = this.#hasHitLeader && fault.codes.includes("link-mtu");
-      // Without pre-vote, a member behind a slow link can win and lose several terms in a row.
-      const repeatsElections =
-        fault.codes.includes("link-slow") && !fault.nodes[0]!.options.preVote;
       const isStall = hasCode(problem, "writes-not-committing", "member-not-serving");
-      if ((blocksCommits || repeatsElections) && hasStalled && isStall) continue;
+      if ((blocksCommits || fault.repeatsElections) && hasStalled && isStall) continue;
       this.#reject("misattributed", fault.description, problem);
     }
   }
