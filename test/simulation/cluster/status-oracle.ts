@@ -192,7 +192,8 @@ export class StatusOracle {
       if (problem === cause && problem.severity !== "CRITICAL") continue;
       if (this.#isTrueLeaderProblem(problem) || isBackupConsequence(fault, problem)) continue;
       if (this.#isTrueSymptom(fault, problem)) continue;
-      if (!isDue && isEarlySign(fault, problem)) continue;
+      if (!isDue && (isEarlySign(fault, problem) || isShortLogConsequence(fault, problem)))
+        continue;
       // Replacing a leader can take four election timeouts, during which no member commits.
       const hasStalled = this.#stalledAtMs >= this.#queriedAtMs - QUERY_INTERVAL_MS;
       const isWaiting =
@@ -359,6 +360,12 @@ function isBackupConsequence(fault: Fault, problem: Problem): boolean {
   return (
     /backup/.test(problem.code) && concerns(fault, problem) && reason.test(problem.details[0]!)
   );
+}
+
+/** If the leader keeps a single entry for followers, one rejected append costs another snapshot. */
+function isShortLogConsequence(fault: Fault, problem: Problem): boolean {
+  const isLogShort = fault.nodes[0]!.options.snapshotCatchupEntries === 1;
+  return isLogShort && problem.code === "repeated-snapshots" && concerns(fault, problem);
 }
 
 function isEarlySign(fault: Fault, problem: Problem): boolean {
