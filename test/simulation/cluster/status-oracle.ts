@@ -140,6 +140,7 @@ export class StatusOracle {
     this.#termBeforeFault = this.#term;
     this.#failuresBeforeFault = this.#failureCount;
     const deadlineMs = world.nowMs + DIAGNOSED_WITHIN_MS;
+    let snapshotMs = 0;
     while (world.nowMs < deadlineMs + HELD_MS || this.#blockedMs > QUERY_INTERVAL_MS) {
       const problems = await this.#nextProblems();
       // Every fault leaves a majority that could commit under another leader.
@@ -148,7 +149,13 @@ export class StatusOracle {
       }
       const isDue = this.#queriedAtMs >= deadlineMs;
       this.#checkAttribution(fault, problems, isDue);
-      if (isDue && !problems.some((problem) => isCause(fault, problem))) {
+      if (this.#isReceivingSnapshot(fault.nodes[0]!)) snapshotMs += QUERY_INTERVAL_MS;
+      // Only WAL writes measure a disk, and a member makes none while it receives a snapshot
+      // (docs/known-issues.md). The report must still name the member.
+      const isUnmeasured =
+        fault.codes.includes("slow-disk") && snapshotMs > DIAGNOSED_WITHIN_MS / 2;
+      const isExpected = isUnmeasured ? concerns : isCause;
+      if (isDue && !problems.some((problem) => isExpected(fault, problem))) {
         this.#fail("missed", fault.description);
       }
       const lostVoters = LOST_VOTERS[fault.codes[0]!];
@@ -277,6 +284,11 @@ export class StatusOracle {
       if (code === "member-crashed") return !this.#crashedIds.has(memberId);
       return !(code === "leader-changes" && wereFrequent);
     });
+  }
+
+  #isReceivingSnapshot({ memberId }: SimNode): boolean {
+    const progress = this.#cluster.leader?.member?.status.raftStatus().progress;
+    return progress?.get(memberId!)?.state === "snapshot";
   }
 
   get #term(): number {
