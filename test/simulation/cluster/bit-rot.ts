@@ -94,6 +94,10 @@ export function flipValue(cluster: SimCluster, node: SimNode, value: Uint8Array)
   const first = bytes.indexOf(value);
   if (first < 0) return false;
   cluster.corrupted = node;
+  // A leader has already verified a snapshot that it is sending, so the receiver must reject it.
+  const followers = [...(node.member?.status.raftStatus().progress.values() ?? [])];
+  if (followers.some(({ state }) => state === "snapshot"))
+    cluster.errorLines.allowSnapshotFailure("checksum mismatch in keys and values");
   cluster.trace.add(`flip a bit in the value at byte ${first} on m${node.number}`);
   for (let at = first; at >= 0; at = bytes.indexOf(value, at + 1)) disk.flipBit(DATABASE, 8 * at);
   return true;
