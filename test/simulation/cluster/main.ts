@@ -30,7 +30,7 @@ const DEFAULT_SEEDS = 40;
 /** These have found bugs, so they run with the default seeds. */
 const KEPT_SEEDS = [
   5007, 5327, 5434, 5560, 5972, 710162, 730226, 739022, 740797, 742738, 750047, 323795741,
-  323796210, 378591975, 427999733, 490159623,
+  323796210, 378591975, 411898689, 411898706, 427999733, 490159623,
 ];
 /** The number of seeds between progress reports. */
 const SEEDS_PER_LINE = 100;

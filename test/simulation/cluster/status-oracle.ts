@@ -386,5 +386,10 @@ function isEarlySign(fault: Fault, problem: Problem): boolean {
   if (concerns(fault, problem)) return true;
   // The first evidence may come from a single link, whose other end the problem then carries.
   const isAboutLink = /link|endpoint/.test(code) && (memberId !== 0n || code.includes("endpoint"));
-  return isAboutLink && fault.nodes.some(({ options }) => summary.includes(options.name));
+  // During an election, the victim can be the only reporter that already knows the new leader.
+  const isVictimsView = problem.details.some((detail) => detail.endsWith("but has no leader."));
+  return (
+    (isAboutLink || isVictimsView) &&
+    fault.nodes.some(({ options }) => summary.includes(options.name))
+  );
 }

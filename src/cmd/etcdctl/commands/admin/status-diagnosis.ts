@@ -290,7 +290,9 @@ function mergeReport(merged: HealthReport, other: HealthReport): void {
     merged.problems = [...merged.problems, ...brokenLinks(merged, other)];
     return;
   }
-  const state = hasQuorum(other) ? "and still has a quorum" : "but cannot reach a quorum";
+  const isElecting = other.problems.some((problem) => hasCode(problem, "no-leader"));
+  const obstacle = isElecting ? "has no leader" : "cannot reach a quorum";
+  const state = hasQuorum(other) ? "and still has a quorum" : `but ${obstacle}`;
   const isolated = partitionedProblem(merged, memberId, `responds to this client ${state}`);
   const isUnreachable = (problem: Problem): boolean =>
     hasCode(problem, "member-unreachable") && problem.memberId === memberId;
