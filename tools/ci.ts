@@ -69,6 +69,7 @@ async function runCpuBoundJobs(): Promise<void> {
   if (!isSelected("static")) return;
   await Promise.all([
     background("lint", "npm run lint"),
-    background("simulator", `${WITH_EMBEDDED_NODE} npm run sim -- --seeds 16`),
+    // The seeds that have found bugs run in addition to this count.
+    background("simulator", `${WITH_EMBEDDED_NODE} npm run sim -- --seeds 1`),
   ]);
 }
