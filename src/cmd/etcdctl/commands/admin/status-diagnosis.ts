@@ -290,9 +290,7 @@ function mergeReport(merged: HealthReport, other: HealthReport): void {
     merged.problems = [...merged.problems, ...brokenLinks(merged, other)];
     return;
   }
-  const isElecting = other.problems.some((problem) => hasCode(problem, "no-leader"));
-  const obstacle = isElecting ? "has no leader" : "cannot reach a quorum";
-  const state = hasQuorum(other) ? "and still has a quorum" : `but ${obstacle}`;
+  const state = hasQuorum(other) ? "and still has a quorum" : `but ${obstacleOf(other)}`;
   const isolated = partitionedProblem(merged, memberId, `responds to this client ${state}`);
   const isUnreachable = (problem: Problem): boolean =>
     hasCode(problem, "member-unreachable") && problem.memberId === memberId;
@@ -307,6 +305,13 @@ function mergeReport(merged: HealthReport, other: HealthReport): void {
   merged.members = merged.members.map((item) =>
     item === member ? { ...member, status, report: selfReported?.report } : item,
   );
+}
+
+/** Says why a reporter cannot commit, as far as its report shows. */
+function obstacleOf({ problems }: HealthReport): string {
+  if (problems.some((problem) => hasCode(problem, "no-quorum"))) return "cannot reach a quorum";
+  if (problems.some((problem) => hasCode(problem, "no-leader"))) return "has no leader";
+  return "cannot commit writes";
 }
 
 /**
