@@ -32,3 +32,20 @@ test("a partial migration from 3.4 hides the outage that it causes, but not a fu
     ["incompatible-versions", "no-space"],
   );
 });
+
+for (const [code, obstacle] of [
+  ["no-quorum", "cannot reach a quorum"],
+  ["no-leader", "has no leader"],
+  ["writes-not-committing", "cannot commit writes"],
+] as const) {
+  test(`a partitioned member that reports ${code} ${obstacle}`, () => {
+    const [leader, victim] = [responseOf(1n, 2n), responseOf(2n, 1n)];
+    const fields = { memberId: 2n, summary: "", details: [] };
+    leader.report!.problems = [newProblem("member-unreachable", fields)];
+    victim.report!.problems = [newProblem(code, fields)];
+    victim.report!.faultTolerance = -1;
+    const { problems } = diagnose([leader, victim]);
+    const { details } = problems.find((problem) => problem.code === "member-partitioned")!;
+    assert.equal(details[1], `2 responds to this client but ${obstacle}.`);
+  });
+}
