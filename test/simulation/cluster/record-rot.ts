@@ -31,7 +31,7 @@ export class RecordRot {
     // Other faults could make the startups below fail for another reason.
     if (!node.isReady || node === cluster.victim || cluster.faultyDisks.has(node)) return false;
     const candidates = ALL_RECORDS.filter(
-      (record) => contentOfRecord(disk, record) !== undefined && this.#isTolerated(record),
+      (record) => contentOfRecord(disk, record) !== undefined && this.#isTolerated(record, node),
     );
     if (candidates.length === 0) return false;
     const record = this.#random.pick(candidates);
@@ -54,12 +54,15 @@ export class RecordRot {
   }
 
   /** Excludes the documented consequences that the other checks would report. */
-  #isTolerated(record: LocalRecord<unknown>): boolean {
+  #isTolerated(record: LocalRecord<unknown>, { member, url }: SimNode): boolean {
     const { nodes, plan } = this.#cluster;
     // A restored member that starts late must be able to compare its backup.
     if (record === Records.restored) return nodes.every(({ isReady }) => isReady);
     // The operator below trusts the data without checking it.
     if (record === Records.provenance) return !plan.faults.has("divergence");
+    // Without this record, the flags must match the membership, which a MemberUpdate can change.
+    if (record === Records.owner)
+      return member!.state.members.find(member!.id)?.peerUrls.join() === url;
     return true;
   }
 
