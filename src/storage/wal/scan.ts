@@ -97,19 +97,35 @@ export function* scanWal(
   const segments = disk.isDirectory(directory) ? listSegments(disk, directory, suffix) : [];
   const scanner = new Scanner(appliedIndex);
   let mayBeTruncated = false;
-  for (const segment of segments) {
+  for (const [at, segment] of segments.entries()) {
     const path = `${directory}/${segment.name}`;
+    const next = segments[at + 1];
+    const readNextCrc = () => next && readInitialCrc(disk, `${directory}/${next.name}`);
     const file = disk.open(path, { mode: "read" });
     try {
-      const isLast = segment === segments.at(-1);
+      const isLast = next === undefined;
       const reader = new SegmentReader({ file, isLast, crc: 0, verifyEntries: true });
-      yield* scanner.scan(reader, { ...segment, path, isLast, unreadable });
+      yield* scanner.scan(reader, { ...segment, path, isLast, unreadable, readNextCrc });
       mayBeTruncated = reader.offset >= segmentBytes || file.sizeBytes() !== segmentBytes;
     } finally {
       file.close();
     }
   }
   return { ...scanner.result(segments), mayBeTruncated };
+}
+
+/** Returns the running CRC with which a segment begins, or undefined if it is corrupted. */
+function readInitialCrc(disk: Disk, path: string): number | undefined {
+  const file = disk.open(path, { mode: "read" });
+  try {
+    const reader = new SegmentReader({ file, isLast: false, crc: 0, verifyEntries: true });
+    return reader.next() === "record" && reader.type === RecordType.Crc ? reader.crc : undefined;
+  } catch (error) {
+    if (error instanceof WalError || error instanceof ProtoError) return undefined;
+    throw error;
+  } finally {
+    file.close();
+  }
 }
 
 /** Returns the term of a readable entry or snapshot. */
@@ -227,6 +243,7 @@ interface ScannedSegment extends SegmentName {
   readonly unreadable: ScanOptions["unreadable"];
   readonly path: string;
   readonly isLast: boolean;
+  readonly readNextCrc: () => number | undefined;
 }
 
 class Scanner {
@@ -317,7 +334,8 @@ class Scanner {
     const badOffsets = [...(segment.unreadable?.get(segment.path) ?? [])];
     if (badOffsets.some((at) => at + SAMPLE_BYTES > offset))
       return new WalError(segment.path, offset, UNREADABLE);
-    if (!hasData) return undefined;
+    // As at startup, no record is missing if the next segment continues from this point.
+    if (!hasData || segment.readNextCrc() === reader.crc) return undefined;
     // A disk that has lost other parts of this segment gets no benefit of the doubt.
     const mayBeTorn =
       segment.isLast && !this.#holes.has(segment.sequence) && this.#lastIndex >= this.#appliedIndex;

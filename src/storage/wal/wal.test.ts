@@ -1,13 +1,16 @@
 import assert from "node:assert/strict";
 import { basename } from "node:path/posix";
 import { describe, it } from "node:test";
+import { overwriteFile } from "../../../test/simulation/corruption.ts";
 import type { SimDisk } from "../../../test/simulation/sim-disk.ts";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { SimWorld } from "../../../test/simulation/world.ts";
+import { Job } from "../../base/job.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { ConfState, HardState } from "../../wire/generated/messages/raft.ts";
 import { NO_SNAPSHOT, readLog, validSnapshots, type WalSnapshot } from "./read-log.ts";
 import type { WalEntry } from "./record.ts";
+import { scanWal } from "./scan.ts";
 import { hasWal, listSegments, WalError } from "./segment.ts";
 import { Wal, type WalOptions } from "./wal.ts";
 
@@ -681,5 +684,38 @@ describe("Wal when the disk fails", () => {
       (error: NodeJS.ErrnoException) => error.code === "EIO" && !(error instanceof WalError),
     );
     fixture.open().wal.close();
+  });
+});
+
+describe("scanWal", () => {
+  /** Returns a log whose first segment has an unused tail, as if a crash had lost its truncation. */
+  function withDamagedSegment(damage: (bytes: Uint8Array) => void): Fixture {
+    const fixture = new Fixture(32_768);
+    const { disk } = fixture;
+    const wal = fixture.create();
+    for (let index = 1; index <= 40; index++) fixture.append(wal, [entry(index, 1, 1000)]);
+    fixture.runUntilIdle();
+    const [first, second] = listSegments(disk, "/m/wal");
+    assert.ok(second);
+    const bytes = new Uint8Array(65_536);
+    bytes.set(disk.contentsOf("/m/wal").get(first!.name)!);
+    damage(bytes);
+    overwriteFile(disk, `/m/wal/${first!.name}`, bytes);
+    return fixture;
+  }
+
+  it("ignores stray bytes after the last record of a finished segment, as startup does", () => {
+    const fixture = withDamagedSegment((bytes) => bytes.fill(1, 60_000, 60_001));
+    assert.equal(fixture.contents().entries.length, 40);
+    assert.deepEqual(Job.runSync(scanWal(fixture.disk, "/m/wal")).holes, []);
+  });
+
+  it("reports zeroed records in a finished segment, as startup does", () => {
+    for (let start = 1024; start < 2200; start += 8) {
+      const fixture = withDamagedSegment((bytes) => bytes.fill(0, start, 4096));
+      assert.throws(() => fixture.contents(), WalError);
+      const { holes, hasChainBreak } = Job.runSync(scanWal(fixture.disk, "/m/wal"));
+      assert.deepEqual([holes.length, hasChainBreak], [1, false], `zeros from byte ${start}`);
+    }
   });
 });
