@@ -688,7 +688,7 @@ describe("Wal when the disk fails", () => {
 });
 
 describe("scanWal", () => {
-  /** Returns a log whose first segment has an unused tail, as if a crash had lost its truncation. */
+  /** The first segment has an unused tail, as if a crash had lost its truncation. */
   function withDamagedSegment(damage: (bytes: Uint8Array) => void): Fixture {
     const fixture = new Fixture(32_768);
     const { disk } = fixture;
