@@ -107,9 +107,8 @@ test("a client leaks watches, and then stops reading them", async (t) => {
   assert.match(await etcdctl("top"), / 1 +200 +- +leaker /);
   leaker.freeze();
   await writer.request("put /config/ 20 10000");
-  const out = await etcdctl("top");
-  t.diagnostic(out);
-  assert.match(out, / 200 +\d+s, [\d.]+ MB, \d+ revisions +leaker /);
+  // The size of the queue depends on how much the client's flow control window has admitted.
+  t.diagnostic(await untilShown("top", / 200 +\d+s, [\d.]+ [kM]B, \d+ revisions +leaker /));
 });
 
 test("a new client floods a member that has seen more clients than it tracks", async (t) => {
