@@ -99,6 +99,10 @@ export const statusMutants: readonly Mutant[] = [
     name: "no metric shows that commits have stopped",
     overrides: { outages: true, members: 1, faults: ["hungDisk"] },
     violates: /^a critical alert's condition is met while no write commits/,
-    inject: () => replace(Health.prototype, "scrapedReport", () => () => undefined),
+    inject: () =>
+      combine(
+        replace(Health.prototype, "scrapedReport", () => () => undefined),
+        replaceGetter(Health.prototype, "isCaughtUp", () => () => true),
+      ),
   },
 ];
