@@ -144,9 +144,9 @@ export class SimLink {
       this.#inFlight--;
       if (!fabric.canReach(network.machine, target)) return;
       const receiver = fabric.networkOf(target);
-      // Retransmissions can take many seconds, but they end with the TCP connection. Otherwise, a
-      // message could reach a process that was restored from a backup in the meantime.
-      if (isRetransmitted && receiver !== connectedTo) return;
+      // Retransmissions end with the TCP connection, and a dead sender cannot open a new one.
+      // Otherwise, a message could reach a process that was restored from a backup in the meantime.
+      if (receiver !== connectedTo && (isRetransmitted || !network.clock.isAlive)) return;
       receiver?.clock.whenAwake(() => receiver.deliver(network, this.memberId, bytes));
     });
   }
