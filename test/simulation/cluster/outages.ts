@@ -84,7 +84,8 @@ function startClients(
         // A member that rejoins is a learner at first, and a learner is not meant to serve.
         if (result === Errors.NotSupportedForLearner) oracle.forget(name);
         // A client can sleep through a recovery, and then meet a new crash or a new leader.
-        const hasExited = queried.get(node) !== undefined && queried.get(node) !== node.member;
+        const hasExited =
+          queried.get(node) !== undefined && (queried.get(node) !== node.member || node.isStopping);
         if (hasExited) oracle.onNewCause(name);
         else if (result === Errors.LeaderChanged) oracle.onLeaderChanged(name);
         if (cluster.oracle.index > index) oracle.onCommit(world.nowMs);

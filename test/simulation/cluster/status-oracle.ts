@@ -115,7 +115,7 @@ export class StatusOracle {
     const endMs = world.nowMs + durationMs;
     while (world.nowMs < endMs || !isDone()) {
       // Just too few failures during a fault, plus one during a leader's removal, are enough.
-      const isFaultRecent = world.nowMs < this.#faultEndedAtMs + FAILURES_REPORTED_FOR_MS;
+      const isFaultRecent = this.#isFaultRecent;
       const problem = (await this.#nextProblems()).find(
         ({ code }) => !(code === "failed-requests" && isFaultRecent && this.#haveManyFailed),
       );
@@ -214,10 +214,16 @@ export class StatusOracle {
     }
   }
 
+  /** Whether the status may still count requests that failed during the previous fault. */
+  get #isFaultRecent(): boolean {
+    return this.#cluster.world.nowMs < this.#faultEndedAtMs + FAILURES_REPORTED_FOR_MS;
+  }
+
   /** A symptom blames nothing. It is true if requests have failed, or it is about the victim. */
   #isTrueSymptom(fault: Fault, problem: Problem): boolean {
     const haveRequestsFailed = this.#failureCount > this.#failuresBeforeFault;
-    if (problem.code === "failed-requests") return haveRequestsFailed;
+    if (problem.code === "failed-requests")
+      return haveRequestsFailed || (this.#isFaultRecent && this.#haveManyFailed);
     if (problem.code !== "member-not-serving" || problem.severity === "CRITICAL") return false;
     return haveRequestsFailed || concerns(fault, problem);
   }
