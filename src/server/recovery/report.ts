@@ -84,7 +84,7 @@ function describe(rebuilt: Rebuilt, state: State): RecoveryReport {
   if (isPieced && revision <= 1) loss = "most";
   else if (
     doubts.gaps.ranges.length > 0 ||
-    (facts.history !== CONFIRMED && judgment.verdict === "inexact") ||
+    (facts.history !== CONFIRMED && (judgment.verdict === "inexact" || isEndOpen)) ||
     (facts.rules !== CONFIRMED && isEndOpen && !rebuilt.hasCurrentBase)
   )
     loss = "some";
