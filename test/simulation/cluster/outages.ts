@@ -36,7 +36,7 @@ const STARTUP_MS = 20_000;
 const KEY = Buffer.from("probe");
 const ALERT_METRICS = /^quorate_(caught_up|fault_tolerance|health_status|problems)$/;
 
-/** The process that each node was running when the status was last requested, if any. */
+/** The process that was serving on each node when the status was last requested, if any. */
 type QueriedMembers = Map<SimNode, Member | undefined>;
 
 /** The members must have been started. */
@@ -52,11 +52,15 @@ export async function checkOutages(cluster: SimCluster): Promise<void> {
     if (due.writes !== undefined) checkAlerts(cluster, oracle, due);
     // A query makes the members poll each other, so it must not happen before it is needed.
     if (due.clients.length > 0) {
-      for (const node of cluster.nodes) queried.set(node, node.member);
+      for (const node of cluster.nodes) queried.set(node, serving(node));
       checkStatus(cluster, oracle, due);
     }
     if (plan.faults.size === 0 && world.nowMs > STARTUP_MS) expectHealthy(cluster);
   }
+}
+
+function serving(node: SimNode): Member | undefined {
+  return node.isStopping ? undefined : node.member;
 }
 
 function startClients(
@@ -84,9 +88,8 @@ function startClients(
         // A member that rejoins is a learner at first, and a learner is not meant to serve.
         if (result === Errors.NotSupportedForLearner) oracle.forget(name);
         // A client can sleep through a recovery, and then meet a new crash or a new leader.
-        const hasExited =
-          queried.get(node) !== undefined && (queried.get(node) !== node.member || node.isStopping);
-        if (hasExited) oracle.onNewCause(name);
+        const hasGoneDown = queried.get(node) !== undefined && queried.get(node) !== serving(node);
+        if (hasGoneDown) oracle.onNewCause(name);
         else if (result === Errors.LeaderChanged) oracle.onLeaderChanged(name);
         if (cluster.oracle.index > index) oracle.onCommit(world.nowMs);
         index = cluster.oracle.index;
