@@ -30,7 +30,8 @@ const writer = await Writer.start({
   isAged: true,
 });
 const durable = writer.revision;
-await writer.compact(durable);
+// If the last commit were the compaction, the previous one would have intact copies of its leaves.
+await writer.compact(durable, { physical: true });
 const older = await writer.image();
 await writer.work(60);
 const intact = await writer.finalImage();
