@@ -227,7 +227,8 @@ export function runFinalChecks(cluster: SimCluster, workload: Workload): void {
     checkDatabase(cluster, node);
     checkLog(node);
   }
-  awaitExpectedFiles(cluster);
+  // The members' backups can overlap, so that one of them always has a temporary file.
+  for (const node of cluster.upNodes) awaitExpectedFiles(cluster, node);
 }
 
 /** Checks that compactions finish, and that writes are no longer slowed down afterward. */
@@ -263,8 +264,8 @@ const EXPECTED_FILES: readonly RegExp[] = [
 const NEXT_SEGMENT = /^member\/wal\/(0|1|reused)\.tmp$/;
 
 /** Checks for leaks: temporary files must eventually be removed. */
-function awaitExpectedFiles(cluster: SimCluster): void {
-  const unexpected = (): string[] => cluster.upNodes.flatMap(unexpectedFiles);
+function awaitExpectedFiles(cluster: SimCluster, node: SimNode): void {
+  const unexpected = (): string[] => (cluster.upNodes.includes(node) ? unexpectedFiles(node) : []);
   for (let left = RECOVERY_LIMIT_MS; left > 0 && unexpected().length > 0; left -= RETRY_MS) {
     cluster.runFor(RETRY_MS);
   }
