@@ -128,6 +128,19 @@ test("an outdated leaf that begins like its successor does not hide a later reco
   assert.equal((await recoverImage(image)).report.keys.get(lostKey), "stale");
 });
 
+test("a damaged tree cannot vouch for a key that a lost, compacted entry may have deleted", async () => {
+  const image = withDamaged(hotValue, "page");
+  assert.notEqual((await recoverImage(image)).report.keys.get(coldKey), "resurrected");
+  const compactedValue = samples.find(
+    ([, value]) => isLogged(value) && older.get("snap/db")!.includes(value),
+  )![1];
+  for (const name of segments) {
+    image.set(name, Buffer.from(intact.get(name)!));
+    replaceAll(image.get(name)!, compactedValue, "lost");
+  }
+  assert.equal((await recoverImage(image)).report.keys.get(coldKey), "resurrected");
+});
+
 test("a well-formed tree without checksums that has lost most keys is not believed", async () => {
   const image = withDatabase((bytes) => {
     const { view } = openDatabase(fileOf(bytes)).db;

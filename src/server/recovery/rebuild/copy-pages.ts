@@ -96,6 +96,8 @@ export function* copyRecords(
   { backend, doubts }: { readonly backend: Backend; readonly doubts: Doubts },
 ): Task<CopiedRecords> {
   const compacted = scan.roots[0]?.compactRevision ?? 0;
+  // Compaction removes tombstones, so a delete whose entry is lost as well leaves no trace.
+  const mayLackDelete = evidence.firstLostRevision(scan.roots[0]?.index ?? 0) <= compacted;
   const standInLeases = new Set<bigint>();
   let [count, checksum] = [0, 0];
   let previous = { main: 1, sub: -1, isLastOfTxn: true };
@@ -142,7 +144,7 @@ export function* copyRecords(
 
     let doubt: KeyDoubt | undefined = !logged && record.mayBeTorn ? "unverified" : undefined;
     // A damaged tree can lead to an outdated leaf.
-    const isReachable = isCurrent && (scan.isWellFormed || !isOmitted);
+    const isReachable = isCurrent && (scan.isWellFormed || !(isOmitted || mayLackDelete));
     if (!isReachable && main <= compacted && !isTombstone) doubt = "resurrected";
     if (isContradicted || (isUnlogged && record.looksTorn)) doubt = "corrupted";
     if (isContradicted) doubts.gaps.add(main, main);

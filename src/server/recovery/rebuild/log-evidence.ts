@@ -193,6 +193,15 @@ export class LogEvidence {
     return first !== undefined && last !== undefined && reachFrom(this.#wal, first) >= last;
   }
 
+  /**
+   * Returns the lowest revision that a lost entry up to `lastIndex` can have created, or Infinity
+   * if there is none. The entries before the WAL's first one count as purged, not as lost.
+   */
+  firstLostRevision(lastIndex: number): number {
+    const lost = reachFrom(this.#wal, this.#wal.runs[0]?.firstIndex ?? Infinity) + 1;
+    return lost <= lastIndex ? this.revisionsOf(lost).from : Infinity;
+  }
+
   #addPut(fingerprint: number, index: number, isOnlyWrite: boolean): void {
     const at = this.#cellOf(fingerprint);
     const isNew = this.#cells[at] === 0;
