@@ -61,7 +61,9 @@ export function recover(cluster: SimCluster, mayLoseMinority = true): boolean {
     machine.disk.availableBytes = Infinity;
     machine.clock.loopIterationMs = 0;
   }
-  // A write that is still in flight may fail and make its member exit.
+  // A write that is still in flight may fail and make its member exit, once it is no longer paused.
+  const isPaused = ({ machine }: SimNode): boolean => machine.clock.isPaused;
+  cluster.runUntil(() => ![...cluster.faultyDisks].some(isPaused), RECOVERY_LIMIT_MS);
   const wasSlow = plan.faults.has("slowDisk") || plan.faults.has("slowDisks");
   cluster.runFor(wasSlow ? SLOWEST_WRITE_MS : DISK_FAILURE_WAIT_MS);
   for (const node of cluster.nodes) if (!node.staysDown && !node.isUp) cluster.start(node);
