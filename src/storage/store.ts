@@ -25,7 +25,10 @@ import { verifySteps } from "./verify.ts";
  */
 const GROWTH_BYTES = 16 << 20;
 const MIN_FILE_BYTES = 32 << 10;
-/** Bytes truncated per step. This is bounded because the next commit waits for the truncation. */
+/**
+ * Bytes truncated per step. This is bounded because the next commit waits for the truncation.
+ * @atLeast 4096 Smaller steps would take minutes to free a few pages.
+ */
 const TRUNCATE_STEP_BYTES = 16 << 20;
 /** @fixed Part of bbolt's file format. */
 const INITIAL_PAGES = 4;
