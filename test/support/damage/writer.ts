@@ -76,10 +76,10 @@ export class Writer {
     for (let count = 0; count < requestCount; count++) await this.#request();
   }
 
-  async compact(revision: number, { physical = false } = {}): Promise<void> {
+  async compact(revision: number, options?: { physical: boolean }): Promise<void> {
     if (revision <= this.#compacted) return;
     this.#compacted = revision;
-    await this.#client.kv.compact({ revision, physical });
+    await this.#client.kv.compact({ revision, ...options });
   }
 
   /** Returns the files as they are at one instant. */
