@@ -125,7 +125,10 @@ function withState(scan: PageScan, intact: PageScan): PageScan {
   const later = scan.roots.filter(({ index }) => index > root.index);
   const [newer, older] = later.length > 0 ? [scan, intact] : [intact, scan];
   const free = older.leaves.map((leaf): Leaf => ({ ...leaf, standing: "free" }));
-  return { ...newer, roots: [...later, root], leaves: [...newer.leaves, ...free] };
+  const merged = { ...newer, roots: [...later, root], leaves: [...newer.leaves, ...free] };
+  // A scan has checked only the tree of its first root, which need not be its latest.
+  const isChecked = merged.roots[0] === newer.roots[0];
+  return isChecked ? merged : { ...merged, isWellFormed: false, treeRevision: undefined };
 }
 
 /** Each remaining entry creates at most one revision. */
