@@ -141,6 +141,19 @@ test("a damaged tree cannot vouch for a key that a lost, compacted entry may hav
   assert.equal((await recoverImage(image)).report.keys.get(coldKey), "resurrected");
 });
 
+test("an intact commit does not vouch for a later root whose tree is lost", async () => {
+  const [oldDb, newDb] = [older.get("snap/db")!, intact.get("snap/db")!];
+  const { root } = openDatabase(fileOf(newDb)).db.view.meta;
+  const db = Buffer.concat([oldDb, newDb.subarray(root * 4096, (root + 1) * 4096)]);
+  db.writeUInt32LE(oldDb.length / 4096, oldDb.length);
+  const name = segments.at(-1)!;
+  const wal = Buffer.from(intact.get(name)!);
+  const firstChange = wal.findIndex((byte, at) => byte !== older.get(name)![at]);
+  wal.fill(0, firstChange, firstChange + 8192);
+  const { report, found } = await recoverImage(new Map(intact).set("snap/db", db).set(name, wal));
+  assert.deepEqual(writer.unreportedKeys(found, writer.revision, report), []);
+});
+
 test("a well-formed tree without checksums that has lost most keys is not believed", async () => {
   const image = withDatabase((bytes) => {
     const { view } = openDatabase(fileOf(bytes)).db;
