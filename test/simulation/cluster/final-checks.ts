@@ -61,7 +61,8 @@ export function recover(cluster: SimCluster, mayLoseMinority = true): boolean {
     machine.disk.availableBytes = Infinity;
     machine.clock.loopIterationMs = 0;
   }
-  // A write that is still in flight may fail and make its member exit, once it is no longer paused.
+  // A write that is still in flight may fail and make its member exit. A paused member sees the
+  // failure only when it resumes.
   const isPaused = ({ machine }: SimNode): boolean => machine.clock.isPaused;
   cluster.runUntil(() => ![...cluster.faultyDisks].some(isPaused), RECOVERY_LIMIT_MS);
   const wasSlow = plan.faults.has("slowDisk") || plan.faults.has("slowDisks");

@@ -62,7 +62,7 @@ interface Branch extends Revision {
 }
 
 export interface PageScan {
-  /** Newest first. */
+  /** Newest first, except that the root of an intact last commit precedes any later ones. */
   readonly roots: readonly Root[];
   /** The highest index in any root, including those that seem to predate a restore. */
   readonly maxIndex: number;

@@ -144,7 +144,8 @@ export function* copyRecords(
 
     let doubt: KeyDoubt | undefined = !logged && record.mayBeTorn ? "unverified" : undefined;
     // A damaged tree can lead to an outdated leaf.
-    const isReachable = isCurrent && (scan.isWellFormed || !(isOmitted || mayLackDelete));
+    const mayBeOutdated = !scan.isWellFormed && (isOmitted || mayLackDelete);
+    const isReachable = isCurrent && !mayBeOutdated;
     if (!isReachable && main <= compacted && !isTombstone) doubt = "resurrected";
     if (isContradicted || (isUnlogged && record.looksTorn)) doubt = "corrupted";
     if (isContradicted) doubts.gaps.add(main, main);
