@@ -282,14 +282,16 @@ export class Lifecycle {
   handleRemoval(): void {
     if (this.#isRemoved) return;
     this.#isRemoved = true;
+    this.#consensusTasks.spawn("removal", this.#reportRemoval());
+  }
+
+  *#reportRemoval(): Task {
     const { clock, log, owner } = this.#deps;
-    clock.after(REMOVED_DELAY_MS, () => {
-      if (this.#isStopping) return;
-      const error = "the member has been permanently removed from the cluster";
-      log.warn("server error", { error });
-      log.warn("data-dir used by this member must be removed");
-      owner.onRemoved?.();
-    });
+    yield* sleep(clock, REMOVED_DELAY_MS);
+    if (this.#isStopping) return;
+    log.warn("server error", { error: "the member has been permanently removed from the cluster" });
+    log.warn("data-dir used by this member must be removed");
+    owner.onRemoved?.();
   }
 
   get #isQuarantined(): boolean {
