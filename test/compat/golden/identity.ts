@@ -32,9 +32,9 @@ export function chooseIdentity(...peerPorts: number[]): Identity {
   }
 }
 
-/** Returns the id that a member gets if it is added in this second. */
-export function addedMemberId(peerUrls: readonly string[], token: string, second: number): bigint {
-  return digest(Buffer.from(`${[...peerUrls].sort().join("")}${token}${second}`));
+/** Returns the ID of a member that is added in this second. The cluster token is not part of it. */
+export function addedMemberId(peerUrls: readonly string[], second: number): bigint {
+  return digest(Buffer.from(`${[...peerUrls].sort().join("")}${second}`));
 }
 
 /** Reports whether the id has 16 hex and 19 decimal digits. */

@@ -51,7 +51,6 @@ class TranscriptRunner {
   readonly #servers: Promise<Servers>;
   readonly #leases: Leases;
   readonly #background = new Background();
-  readonly #token: string;
 
   constructor(programs: Programs, firstPort: number, members: number) {
     this.#programs = programs;
@@ -60,7 +59,6 @@ class TranscriptRunner {
     const peerPorts = ports.map((port) => port + MAX_MEMBERS);
     const deadPort = firstPort + 2 * MAX_MEMBERS;
     const identity = chooseIdentity(...peerPorts.slice(0, members));
-    this.#token = identity.token;
     const directory = this.#directory;
     const values = { directory, clientPorts, peerPorts, deadPort, ...identity };
     this.#normalizer = new Normalizer(values);
@@ -195,7 +193,7 @@ class TranscriptRunner {
       const before = await servers.memberIds();
       const isGood = (id: bigint): boolean =>
         hasStandardWidth(id) && before.every((memberId) => memberId < id);
-      await untilSecond((second) => isGood(addedMemberId(peerUrls, this.#token, second)));
+      await untilSecond((second) => isGood(addedMemberId(peerUrls, second)));
       let id: bigint | undefined;
       output = await this.#run(step, {
         onExited: async () => {
