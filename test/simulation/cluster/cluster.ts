@@ -347,6 +347,7 @@ export class SimCluster implements NodeObserver {
       this.trace.add(`m${node.number} ${level}: ${message} ${fieldsText(fields)}`);
     }
     this.placement.onLogged(node, message, fields);
+    if (message === "saved database snapshot to disk") node.indexAtLastSnapshot = this.oracle.index;
     const path = recoveryPathOf(message);
     if (path !== undefined) this.count(path);
     if (path === "recovery divergence detected") this.divergence.onReported(node);

@@ -30,10 +30,11 @@ export function removeDuringRepair(
   if (cluster.faultyDisks.has(victim) || victim.isStopping || victim.member!.status.isQuarantined)
     return false;
   cluster.corrupted = victim;
+  const { mayHaveLaterPages } = victim;
   victim.kill();
   const { disk } = victim.machine;
   // Without meta pages, a root from before a restore passes for lost entries (known-issues.md).
-  if (recordsOf(disk).read(Records.restored)) disk.remove(DATABASE);
+  if (mayHaveLaterPages || recordsOf(disk).read(Records.restored)) disk.remove(DATABASE);
   else for (const metaPage of [0, 1]) zeroPage(disk, metaPage);
   cluster.start(victim);
   // The repair cannot finish while the disk has no space for the snapshot.

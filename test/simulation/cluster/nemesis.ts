@@ -370,6 +370,7 @@ export class Nemesis {
     const cluster = this.#cluster;
     const node = cluster.chooseVictim(preferred);
     if (node === undefined || !node.isReady || node.member!.status.isQuarantined) return false;
+    if (node.mayHaveLaterPages) return false;
     cluster.corrupted = node;
     const isLive = this.random.oneIn(2);
     if (!isLive) {

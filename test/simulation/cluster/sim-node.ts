@@ -67,6 +67,8 @@ export class SimNode {
   waitReason: string | undefined;
   /** The member ID of the data on the volume that was last mounted late. */
   remountedId: bigint | undefined;
+  /** The highest index that any member had applied when this one last received a snapshot. */
+  indexAtLastSnapshot = 0;
   /** The clock of the current member. */
   #clock: TrackingClock | undefined;
   /** True between the two members of an in-process restart. */
@@ -95,6 +97,15 @@ export class SimNode {
   /** True if the process is running, even if it is still waiting to join and has no member. */
   get isRunning(): boolean {
     return this.#clock !== undefined;
+  }
+
+  /**
+   * True while the database's free pages may be from commits that the sender of a snapshot made
+   * during the transfer, and that this member has not caught up with. After a corruption, such
+   * pages pass for lost entries (known-issues.md).
+   */
+  get mayHaveLaterPages(): boolean {
+    return this.member!.backend.durableAppliedIndex < this.indexAtLastSnapshot;
   }
 
   /**
