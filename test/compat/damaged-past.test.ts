@@ -50,7 +50,7 @@ const PAST_COUNT = Number(process.env["DAMAGE_PASTS"] ?? scaled(2, 40));
 const SEED_COUNT = Number(process.env["DAMAGE_SEEDS"] ?? 25);
 const VERSIONS = variants(["3.6", "3.7", "3.5", "3.5.16", "3.4"] as const, 2);
 /** In these pasts, the revision once went backward, or the loss was understated. */
-const KEPT_SEEDS = [487177966, 487177974, 487177978, 556611431];
+const KEPT_SEEDS = [487177966, 487177974, 487177978, 556611431, 917715519];
 const DB = "snap/db";
 /** The most keys that one page holds. */
 const PAGE_KEYS = 12;

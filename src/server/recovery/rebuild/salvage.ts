@@ -117,8 +117,10 @@ export function* salvage(
   )
     throw otherHistoryError(sources);
 
+  // An intact tree has no record of a later entry, so such an anchor may be a repeated write.
+  const isAheadOfRoot = isWellFormed && (treeRevision ?? 0) > evidence.revisionsOf(index).to;
   const fitsLog =
-    (isAligned ? agrees : evidence.lastAnchorIndex > 0) ||
+    (isAligned ? agrees : evidence.lastAnchorIndex > 0 && !isAheadOfRoot) ||
     (tie === "unknown" && !wal.mayBeRestored && root?.term === termAt(wal, index));
   const mayBePlaced = isWellFormed && database.isOutdated;
   const isTied = index === 0 || wal.runs.length === 0 || (fitsLog && !mayBePlaced);
