@@ -9,7 +9,9 @@ import { SEED } from "../../support/seed.ts";
 import { JoinSimulation } from "./simulation.ts";
 
 const SEED_COUNT = Number(process.env["AUTO_JOIN_SEEDS"] ?? scaled(3, 1000));
+/** These have failed before. */
+const KEPT_SEEDS = [917716003];
 
-for (let seed = SEED; seed < SEED + SEED_COUNT; seed++) {
+for (const seed of [...KEPT_SEEDS, ...Array.from({ length: SEED_COUNT }, (_, at) => SEED + at)]) {
   test(`seed ${seed}`, () => assert.deepEqual([...new JoinSimulation(seed).run()], []));
 }

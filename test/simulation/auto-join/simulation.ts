@@ -194,8 +194,10 @@ export class JoinSimulation {
   }
 
   #recordReplacements(): void {
-    for (const host of this.cluster.autoJoin.hosts) {
+    const { hosts, proposedRemovals } = this.cluster.autoJoin;
+    for (const host of hosts) {
       if (![host, ...this.#intact].every((other) => other.seesAsVoter(host))) continue;
+      if (proposedRemovals.has(host.member!.id)) continue;
       this.#intact.add(host);
       if (this.#wiped.delete(host)) this.replacementCount++;
     }

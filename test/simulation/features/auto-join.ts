@@ -2,11 +2,16 @@
 // invariants that must hold whatever happens to them.
 
 import type { PeerRequest } from "../../../src/io/io.ts";
+import { confChangeOf } from "../../../src/server/conf-change.ts";
 import type { Member } from "../../../src/server/member/member.ts";
 import type { AutoJoinOptions, MemberOptions } from "../../../src/server/options.ts";
 import { memberPaths } from "../../../src/storage/data-dir.ts";
 import { hasWal } from "../../../src/storage/wal/segment.ts";
-import type { Message } from "../../../src/wire/generated/messages/raft.ts";
+import {
+  ConfChangeType,
+  EntryType,
+  type Message,
+} from "../../../src/wire/generated/messages/raft.ts";
 import { encodePutRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import type { HostDeps, ProcessIo, SimNode } from "../cluster/sim-node.ts";
@@ -136,6 +141,8 @@ export class AutoJoinFeature implements Feature {
   readonly acknowledged: Map<string, bigint> = new Map();
   /** The requests of empty members that can change state, for replaying them later. */
   readonly sentRequests: { readonly url: string; readonly request: PeerRequest }[] = [];
+  /** The IDs whose removal has been proposed. It can commit long after their data is back. */
+  readonly proposedRemovals: Set<bigint> = new Set();
   /** How often a member has restarted to join again after an eviction. */
   rejoinCount = 0;
   readonly #cluster: TestCluster;
@@ -264,6 +271,10 @@ export class AutoJoinFeature implements Feature {
     const log = logName(host);
     if ((this.#logIdentities.get(message.from) ?? log) !== log) this.#report(Rule.OneLogPerId, log);
     this.#logIdentities.set(message.from, log);
+    for (const entry of message.entries.filter(({ type }) => type !== EntryType.EntryNormal)) {
+      const { type, nodeId } = confChangeOf(entry);
+      if (type === ConfChangeType.ConfChangeRemoveNode) this.proposedRemovals.add(nodeId);
+    }
   }
 
   #hostOf({ number }: SimNode): Host {
