@@ -72,6 +72,8 @@ export class SimCluster implements NodeObserver {
   /** The only node whose data the nemesis damages or takes away. See `chooseVictim`. */
   victim: SimNode | undefined;
   readonly counts: Map<string, number>;
+  /** By the recipient's ID in hex, the snapshot transfers since the status oracle's last fault. */
+  readonly snapshotCounts: Map<string, number> = new Map();
   /** The asynchronous code that must run before the next event. See `whileFrozen`. */
   readonly #frozenWork: (() => Promise<void>)[] = [];
   /** See `beforeNextEvent`. */
@@ -348,6 +350,10 @@ export class SimCluster implements NodeObserver {
     }
     this.placement.onLogged(node, message, fields);
     if (message === "saved database snapshot to disk") node.indexAtLastSnapshot = this.oracle.index;
+    if (message === "sending merged snapshot") {
+      const { to } = fields as { to: string };
+      this.snapshotCounts.set(to, (this.snapshotCounts.get(to) ?? 0) + 1);
+    }
     const path = recoveryPathOf(message);
     if (path !== undefined) this.count(path);
     if (path === "recovery divergence detected") this.divergence.onReported(node);

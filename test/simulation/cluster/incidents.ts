@@ -145,8 +145,7 @@ const FAULTS = {
       hasEnded = true;
     };
     const fault = impairLinks(scene, `down for ${downMs} ms`, "link-lossy", flap);
-    // Without pre-vote, the member's return causes an election, which can cost a second snapshot.
-    return { ...fault, end, earlyCodes: [...NETWORK, "repeated-snapshots"] };
+    return { ...fault, end };
   },
 
   smallPackets(scene: Scene): Fault {
@@ -159,8 +158,7 @@ const FAULTS = {
     scene.cluster.world.schedule.after(scene.random.between(0, 45_000), () =>
       clientOf(scene, scene.node).send("large put", Paths.KV.Put, request, () => {}),
     );
-    // Every snapshot fails, and the member still needs one when the link has recovered.
-    return { ...fault, earlyCodes: [...NETWORK, "repeated-snapshots"] };
+    return fault;
   },
 
   /** The member's packets arrive, but none reach it. */

@@ -20,6 +20,7 @@ import { quorumOf } from "../../../src/raft/quorum.ts";
 import { DISRUPTION_WINDOW_MS } from "../../../src/server/health/link-history.ts";
 import { isLongWait } from "../../../src/server/health/wait-monitor.ts";
 import type { Member } from "../../../src/server/member/member.ts";
+import { idText } from "../../../src/state/members.ts";
 import type { HealthReport, Problem } from "../../../src/wire/generated/messages/quorate.ts";
 import type { ProblemCode } from "../../../src/wire/problem-table.ts";
 import { hasCode } from "../../../src/wire/problem-table.ts";
@@ -139,6 +140,7 @@ export class StatusOracle {
     for (const node of fault.nodes) if (!node.isUp) this.#crashedIds.add(node.memberId);
     this.#termBeforeFault = this.#term;
     this.#failuresBeforeFault = this.#failureCount;
+    this.#cluster.snapshotCounts.clear();
     const deadlineMs = world.nowMs + DIAGNOSED_WITHIN_MS;
     let snapshotMs = 0;
     while (world.nowMs < deadlineMs + HELD_MS || this.#blockedMs > QUERY_INTERVAL_MS) {
@@ -197,10 +199,12 @@ export class StatusOracle {
     const cause = problems.find((problem) => isCause(fault, problem));
     for (const problem of problems) {
       if (problem === cause && problem.severity !== "CRITICAL") continue;
-      if (this.#isTrueLeaderProblem(problem) || isBackupConsequence(fault, problem)) continue;
-      if (this.#isTrueSymptom(fault, problem)) continue;
-      if (!isDue && (isEarlySign(fault, problem) || isShortLogConsequence(fault, problem)))
-        continue;
+      if (this.#isTrueLeaderProblem(problem) || this.#isTrueSymptom(fault, problem)) continue;
+      // Any fault can cost a snapshot or two. If it hits the leader, it can do so for any member.
+      const snapshotCount = this.#cluster.snapshotCounts.get(idText(problem.memberId)) ?? 0;
+      if (isBackupConsequence(problem) && (concerns(fault, problem) || snapshotCount > 0)) continue;
+      const isTrueRepeat = problem.code === "repeated-snapshots" && snapshotCount > 1;
+      if (!isDue && (isTrueRepeat || isEarlySign(fault, problem))) continue;
       // Replacing a leader can take four election timeouts, during which no member commits.
       const hasStalled = this.#stalledAtMs >= this.#queriedAtMs - QUERY_INTERVAL_MS;
       const isWaiting =
@@ -372,18 +376,10 @@ function isCause(fault: Fault, problem: Problem): boolean {
 }
 
 /** A member that is cut off really has no current backup, and the problem gives that reason. */
-function isBackupConsequence(fault: Fault, problem: Problem): boolean {
+function isBackupConsequence({ code, details }: Problem): boolean {
   const reason =
     /caught up with a leader|could not be compared|waiting for a full backup|snapshot from the leader/;
-  return (
-    /backup/.test(problem.code) && concerns(fault, problem) && reason.test(problem.details[0]!)
-  );
-}
-
-/** If the leader keeps a single entry for followers, one rejected append costs another snapshot. */
-function isShortLogConsequence(fault: Fault, problem: Problem): boolean {
-  const isLogShort = fault.nodes[0]!.options.snapshotCatchupEntries === 1;
-  return isLogShort && problem.code === "repeated-snapshots" && concerns(fault, problem);
+  return /backup/.test(code) && reason.test(details[0]!);
 }
 
 function isEarlySign(fault: Fault, problem: Problem): boolean {
