@@ -128,7 +128,7 @@ test("an outdated leaf that begins like its successor does not hide a later reco
   assert.equal((await recoverImage(image)).report.keys.get(lostKey), "stale");
 });
 
-test("a damaged tree cannot vouch for a key that a lost, compacted entry may have deleted", async () => {
+test("a damaged tree cannot vouch for what a lost, compacted entry may have changed", async () => {
   const image = withDamaged(hotValue, "page");
   assert.notEqual((await recoverImage(image)).report.keys.get(coldKey), "resurrected");
   const compactedValue = samples.find(
@@ -138,7 +138,12 @@ test("a damaged tree cannot vouch for a key that a lost, compacted entry may hav
     image.set(name, Buffer.from(intact.get(name)!));
     replaceAll(image.get(name)!, compactedValue, "lost");
   }
-  assert.equal((await recoverImage(image)).report.keys.get(coldKey), "resurrected");
+  const { keys, gaps } = (await recoverImage(image)).report;
+  assert.equal(keys.get(coldKey), "resurrected");
+  assert.ok(
+    gaps.some(({ from, to }) => from < durable && durable <= to),
+    `the last compacted revisions are accounted for: ${JSON.stringify(gaps)}`,
+  );
 });
 
 test("an intact commit does not vouch for a later root whose tree is lost", async () => {

@@ -87,6 +87,8 @@ interface CopiedRecords {
   readonly lastRevision: number;
   /** One less than `lastRevision` if that transaction may have had further changes. */
   readonly lastWholeRevision: number;
+  /** The first revision whose record may be missing without a trace, or Infinity. */
+  readonly firstUncheckedRevision: number;
   /** The leases that were created because a record refers to them. */
   readonly standInLeases: Set<bigint>;
 }
@@ -96,8 +98,10 @@ export function* copyRecords(
   { backend, doubts }: { readonly backend: Backend; readonly doubts: Doubts },
 ): Task<CopiedRecords> {
   const compacted = scan.roots[0]?.compactRevision ?? 0;
-  // Compaction removes tombstones, so a delete whose entry is lost as well leaves no trace.
-  const mayLackDelete = evidence.firstLostRevision(scan.roots[0]?.index ?? 0) <= compacted;
+  // A damaged tree can lead to an outdated leaf, which lacks later puts and keeps deleted keys.
+  // Among compacted revisions, only the WAL's entries can reveal that.
+  const firstLost = evidence.firstLostRevision(scan.roots[0]?.index ?? 0);
+  const isUnchecked = !scan.isWellFormed && firstLost <= compacted;
   const standInLeases = new Set<bigint>();
   let [count, checksum] = [0, 0];
   let previous = { main: 1, sub: -1, isLastOfTxn: true };
@@ -143,8 +147,7 @@ export function* copyRecords(
     }
 
     let doubt: KeyDoubt | undefined = !logged && record.mayBeTorn ? "unverified" : undefined;
-    // A damaged tree can lead to an outdated leaf.
-    const mayBeOutdated = !scan.isWellFormed && (isOmitted || mayLackDelete);
+    const mayBeOutdated = isUnchecked || (!scan.isWellFormed && isOmitted);
     const isReachable = isCurrent && !mayBeOutdated;
     if (!isReachable && main <= compacted && !isTombstone) doubt = "resurrected";
     if (isContradicted || (isUnlogged && record.looksTorn)) doubt = "corrupted";
@@ -169,7 +172,15 @@ export function* copyRecords(
   const lastRevision = previous.main;
   const lastWholeRevision = previous.isLastOfTxn ? lastRevision : lastRevision - 1;
   if (scan.treeRevision === undefined) doubts.gaps.add(lastWholeRevision + 1, compacted);
-  return { count, checksum, lastRevision, lastWholeRevision, standInLeases };
+  const firstUncheckedRevision = isUnchecked ? firstLost : Infinity;
+  return {
+    count,
+    checksum,
+    lastRevision,
+    lastWholeRevision,
+    firstUncheckedRevision,
+    standInLeases,
+  };
 }
 
 /** The copies are equal, unless one of them is damaged. */

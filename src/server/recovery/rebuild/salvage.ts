@@ -156,6 +156,7 @@ export function* salvage(
     database.corruption?.includes("checksum mismatch");
   if (doubts.gaps.ranges.length === 0 && (hasFailedChecksum || (isAligned && tie === "differs")))
     doubts.gaps.add(2, revision);
+  if (!isMatch) doubts.gaps.add(copied.firstUncheckedRevision, revision);
   backend.resetApplied(index, /* term */ 0);
   const replayed = canReplay
     ? yield* replay(deps, sources, { path, backend, state, lastIndex, base: root })
