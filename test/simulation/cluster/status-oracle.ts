@@ -197,23 +197,25 @@ export class StatusOracle {
 
   #checkAttribution(fault: Fault, problems: readonly Problem[], isDue: boolean): void {
     const cause = problems.find((problem) => isCause(fault, problem));
+    // Replacing a leader can take four election timeouts, during which no member commits.
+    const mayReplaceLeader = this.#hasHitLeader && !isDue;
+    // From the first large write, however late, such a leader commits nothing until it resigns.
+    const blocksCommits = this.#hasHitLeader && fault.codes.includes("link-mtu");
+    const mayStall = mayReplaceLeader || blocksCommits || fault.repeatsElections;
+    const hasStalled = this.#stalledAtMs >= this.#queriedAtMs - QUERY_INTERVAL_MS;
     for (const problem of problems) {
       if (problem === cause && problem.severity !== "CRITICAL") continue;
       if (this.#isTrueLeaderProblem(problem) || this.#isTrueSymptom(fault, problem)) continue;
-      // Any fault can cost a snapshot or two. If it hits the leader, it can do so for any member.
+      // Any fault can cost a snapshot or two, even at a member that it does not hit.
       const snapshotCount = this.#cluster.snapshotCounts.get(idText(problem.memberId)) ?? 0;
       if (isBackupConsequence(problem) && (concerns(fault, problem) || snapshotCount > 0)) continue;
       const isTrueRepeat = problem.code === "repeated-snapshots" && snapshotCount > 1;
       if (!isDue && (isTrueRepeat || isEarlySign(fault, problem))) continue;
-      // Replacing a leader can take four election timeouts, during which no member commits.
-      const hasStalled = this.#stalledAtMs >= this.#queriedAtMs - QUERY_INTERVAL_MS;
-      const isWaiting =
-        problem.code === "member-not-serving" && (problem.severity !== "CRITICAL" || hasStalled);
-      if (!isDue && isWaiting && this.#hasHitLeader) continue;
-      // From the first large write, however late, such a leader commits nothing until it resigns.
-      const blocksCommits = this.#hasHitLeader && fault.codes.includes("link-mtu");
-      const isStall = hasCode(problem, "writes-not-committing", "member-not-serving");
-      if ((blocksCommits || fault.repeatsElections) && hasStalled && isStall) continue;
+      if (mayStall && hasStalled && hasCode(problem, "writes-not-committing", "member-not-serving"))
+        continue;
+      // Some members can wait for a new leader although others already commit.
+      const isWaiting = problem.code === "member-not-serving" && problem.severity !== "CRITICAL";
+      if (isWaiting && mayReplaceLeader) continue;
       this.#reject("misattributed", fault.description, problem);
     }
   }
