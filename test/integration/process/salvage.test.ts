@@ -142,7 +142,7 @@ test("a damaged tree cannot vouch for what a lost, compacted entry may have chan
   assert.equal(keys.get(coldKey), "resurrected");
   assert.ok(
     gaps.some(({ from, to }) => from < durable && durable <= to),
-    `the last compacted revisions are accounted for: ${JSON.stringify(gaps)}`,
+    `no gap covers the last compacted revisions: ${JSON.stringify(gaps)}`,
   );
 });
 

@@ -33,7 +33,8 @@ export function removeDuringRepair(
   const { mayHaveLaterPages } = victim;
   victim.kill();
   const { disk } = victim.machine;
-  // Without meta pages, a root from before a restore passes for lost entries (known-issues.md).
+  // Without meta pages, a root that a restore or a snapshot has left on a free page passes for
+  // lost entries (known-issues.md).
   if (mayHaveLaterPages || recordsOf(disk).read(Records.restored)) disk.remove(DATABASE);
   else for (const metaPage of [0, 1]) zeroPage(disk, metaPage);
   cluster.start(victim);

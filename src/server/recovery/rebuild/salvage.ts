@@ -117,7 +117,7 @@ export function* salvage(
   )
     throw otherHistoryError(sources);
 
-  // An intact tree has no record of a later entry, so such an anchor may be a repeated write.
+  // An intact tree has no record of an entry after its root, so a match may be a repeated write.
   const isAheadOfRoot = isWellFormed && (treeRevision ?? 0) > evidence.revisionsOf(index).to;
   const fitsLog =
     (isAligned ? agrees : evidence.lastAnchorIndex > 0 && !isAheadOfRoot) ||
