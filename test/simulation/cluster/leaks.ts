@@ -48,11 +48,14 @@ export class TrackingClock implements Clock {
 /** Describes each resource that a stopped member still holds. Locks belong to open files. */
 export function findLeaks(member: Member, openFiles: SimFile[], clock: TrackingClock): string[] {
   const { tasks, mvcc, backend } = member;
+  // Corruption can interrupt a write transaction in one of its ranges. It can be neither finished
+  // nor undone, so the member discards its state, and that range's pin with it.
+  const abandonedPins = member.status.isQuarantined && mvcc.isTxnPaused ? 1 : 0;
   const sourceOf = (task: () => void): string => `${task}`.replace(/\s+/g, " ").slice(0, 80);
   return [
     ...openFiles.map(({ path }) => `open file ${path}`),
     ...tasks.runningNames.map((name) => `task "${name}"`),
-    ...(mvcc.pins.count > 0 ? [`${mvcc.pins.count} pinned revisions`] : []),
+    ...(mvcc.pins.count > abandonedPins ? [`${mvcc.pins.count} pinned revisions`] : []),
     // Like etcd, the backend counts one transaction that is always open.
     ...(backend.readTxCount > 1 ? [`${backend.readTxCount - 1} database snapshots`] : []),
     ...[...clock.pending].map(({ delayMs, task }) => `timer ${sourceOf(task)} of ${delayMs} ms`),
