@@ -199,7 +199,7 @@ export class StatusOracle {
     const cause = problems.find((problem) => isCause(fault, problem));
     // Replacing a leader can take four election timeouts, during which no member commits.
     const mayReplaceLeader = this.#hasHitLeader && !isDue;
-    // From the first large write, however late, such a leader commits nothing until it resigns.
+    // A leader whose links drop large packets commits nothing after a large write until it resigns.
     const blocksCommits = this.#hasHitLeader && fault.codes.includes("link-mtu");
     const mayStall = mayReplaceLeader || blocksCommits || fault.repeatsElections;
     const hasStalled = this.#stalledAtMs >= this.#queriedAtMs - QUERY_INTERVAL_MS;
