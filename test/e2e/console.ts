@@ -268,9 +268,14 @@ async function navigate(page: Page, address: string): Promise<void> {
   await page.evaluate(`location.hash = ${JSON.stringify(`#/${address}`)}`);
 }
 
-async function step(what: string, run: () => Promise<void>): Promise<void> {
+/**
+ * Runs a scenario, and fails on any browser error that does not match `expected`. The browser logs
+ * every failed request, and a page polls until it is closed, so errors are checked only at the end.
+ */
+async function step(what: string, run: () => Promise<void>, expected?: RegExp): Promise<void> {
   await run();
-  assert.deepEqual(browserErrors.splice(0), [], what);
+  const errors = browserErrors.splice(0).filter((text) => !expected?.test(text));
+  assert.deepEqual(errors, [], `${what}: unexpected browser errors:\n${errors.join("\n")}`);
   console.log(`✔ ${what}`);
 }
 
@@ -364,8 +369,6 @@ async function revertPrefix(page: Page, client: Client): Promise<void> {
   await page.getByLabel("Revert to local time").fill("2020-01-01T00:00");
   await click("Show plan");
   await page.getByText("The revision at that time is unknown").waitFor();
-  // The browser logs every rejected request.
-  assert.ok(browserErrors.splice(0).every((text) => text.includes("status of 404")));
   await click("Revision");
   await page.getByLabel("Revert to revision").fill(String(header!.revision));
   await click("Show plan");
@@ -520,7 +523,6 @@ async function keepLogin(browser: Browser, { client, endpoint }: MemberProcess):
   await logIn(page, "guest", "words");
   await page.getByText("Permission denied for user guest.").waitFor();
   await page.close();
-  assert.ok(browserErrors.splice(0).every((text) => /status of 40[03]/.test(text)));
 }
 
 async function logIn(page: Page, name: string, password: string): Promise<void> {
@@ -555,8 +557,6 @@ async function renewSession(browser: Browser): Promise<void> {
   await page.getByText("Your session has expired").waitFor();
   await logIn(page, "root", "words");
   await page.getByText("Log out root").waitFor();
-  // The browser logs every rejected request.
-  assert.ok(browserErrors.splice(0).every((text) => /status of 40[01]/.test(text)));
   await page.close();
   await member.stop();
 }
@@ -649,8 +649,6 @@ async function withoutQuorum(browser: Browser): Promise<void> {
   await alone.getByText(/^Connected to .*; no quorum$/).waitFor();
   await screenshot(alone, "started-alone");
   await alone.close();
-  // The browser logs every rejected request.
-  assert.ok(browserErrors.splice(0).every((text) => text.includes("status of 503")));
   await Promise.all([started, others[0]!.start()]);
   await cluster.stop();
 }
@@ -670,7 +668,6 @@ async function lockedOut(browser: Browser): Promise<void> {
   await screenshot(page, "locked-out");
   await other!.start();
   await page.getByLabel("Password").waitFor();
-  assert.ok(browserErrors.splice(0).every((text) => text.includes("status of 400")));
   await page.close();
   await cluster.stop();
 }
@@ -685,7 +682,6 @@ async function reconnect(browser: Browser): Promise<void> {
   await page.getByText(/^No response from this member/).waitFor();
   const again = await MemberProcess.start(...startArgs);
   await page.getByText(/^Connected to m1/).waitFor();
-  assert.ok(browserErrors.splice(0).every((text) => text.includes("ERR_CONNECTION")));
   await page.close();
   await again.stop();
 }
@@ -899,22 +895,44 @@ async function runScenarios(browser: Browser): Promise<void> {
     await step("keys and values of every kind are shown as text", () => readKeys(page));
     await step("old and deleted versions are restored", () => restoreVersions(page, m1.client));
     await step("create, edit and delete are guarded by revision", () => editKey(page, m1.client));
-    await step("a prefix is reverted", () => revertPrefix(page, m1.client));
+    await step("a prefix is reverted", () => revertPrefix(page, m1.client), /status of 404/);
     await step("another member's data is shown", () => inspectOtherMember(page, m2.client));
     await step("locks, watches, changes, users and backups are shown", () => showFacts(page, m2));
     await step("axe-core finds no violations on any page", () => checkAllPages(page));
-    await step("an expired session can be renewed", () => renewSession(browser));
+    await step(
+      "an expired session can be renewed",
+      () => renewSession(browser),
+      /status of 40[01]/,
+    );
     await step("a certificate logs in, but not for other sites", () => certificateLogin(browser));
-    await step("a member without a quorum shows its own view", () => withoutQuorum(browser));
-    await step("without a quorum, the status needs no login", () => lockedOut(browser));
-    await step("the page reconnects after a restart", () => reconnect(browser));
+    await step(
+      "a member without a quorum shows its own view",
+      () => withoutQuorum(browser),
+      /status of 503/,
+    );
+    // A request that arrives before the member notices the quorum loss can time out with a 503.
+    await step(
+      "without a quorum, the status needs no login",
+      () => lockedOut(browser),
+      /status of (400|503)/,
+    );
+    // During a slow startup, the member responds with a 503 until it has joined the cluster.
+    await step(
+      "the page reconnects after a restart",
+      () => reconnect(browser),
+      /ERR_CONNECTION|status of 503/,
+    );
     await step("a member that is out of space shows the fix", () => outOfSpace(browser));
     if (screenshotDir !== undefined) await screenshotAllPages(browser, m1.endpoint);
     stopWorkload.abort();
     await workload;
     await step("a throttle is added and removed", () => throttleClient(page));
     await page.close();
-    await step("a reload keeps the login, and a logout ends it", () => keepLogin(browser, m1));
+    await step(
+      "a reload keeps the login, and a logout ends it",
+      () => keepLogin(browser, m1),
+      /status of 40[03]/,
+    );
   } finally {
     stopWorkload.abort();
     await workload;
