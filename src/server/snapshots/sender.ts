@@ -63,6 +63,7 @@ interface SnapshotSenderDeps {
   readonly backend: Backend;
   readonly checkpointer: Pick<IndexCheckpointer, "saveForFollower">;
   readonly catchUp: Pick<WalCatchUp, "onSnapshotStarted">;
+  readonly peerStatus: { runsEtcd(id: bigint): boolean };
   readonly memberId: bigint;
   /** Notifies the Ready loop that Raft has work. */
   readonly wake: () => void;
@@ -147,10 +148,11 @@ export class SnapshotSender {
   }
 
   *#send(message: Message): Task<TransferResult> {
-    const { backend, checkpointer, log, sourceCheck } = this.#deps;
+    const { backend, checkpointer, log, peerStatus, sourceCheck } = this.#deps;
     const rejection = yield* attempt(sourceCheck.checkSnapshotSource(message.to));
     if (rejection instanceof Error) return "failed";
-    yield* checkpointer.saveForFollower();
+    // etcd cannot use a checkpoint, so waiting for one would only delay its recovery.
+    if (!peerStatus.runsEtcd(message.to)) yield* checkpointer.saveForFollower();
     for (let count = 0; count < MAX_PIN_ATTEMPTS; count++) {
       const database = yield* attempt(backend.openSnapshot());
       if (database instanceof Error) {

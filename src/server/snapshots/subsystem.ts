@@ -54,7 +54,7 @@ export function createSnapshots(core: MemberCore, deps: SnapshotSubsystemDeps): 
     neededByPeers: () => peerStatus.neededWalIndexes(),
   });
   const log = new LogSnapshots({ ...core, catchUp, snapshotIndex, diskHang, beforeTruncation });
-  const sender = new SnapshotSender({ ...core, sourceCheck, catchUp, checkpointer });
+  const sender = new SnapshotSender({ ...core, sourceCheck, catchUp, checkpointer, peerStatus });
   const installer = new SnapshotInstaller({
     ...core,
     watch: deps.watch,

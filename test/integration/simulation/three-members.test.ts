@@ -6,6 +6,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Done, SnapshotSink } from "../../../src/io/io.ts";
+import { PeerError } from "../../../src/io/peer-error.ts";
 import type { Member } from "../../../src/server/member/member.ts";
 import {
   decodeLeaseTimeToLiveResponse,
@@ -231,6 +232,28 @@ test("the leader sends a fresh index checkpoint with its snapshot", () => {
   assert.equal(cluster.start(node).backend.checkpointId, checkpointId);
   assert.ok(cluster.awaitApplied());
   assert.deepEqual(cluster.failures, []);
+});
+
+test("a snapshot for an etcd member does not wait for an index checkpoint", () => {
+  // The data is enough for a checkpoint before a transfer, but not for a periodic one.
+  overrideLimits({ MAX_STARTUP_READ_BYTES: 1 << 20 });
+  for (const runsEtcd of [false, true]) {
+    const cluster = TestCluster.started({ seed: 3, size: 3, options: SHORT_LOG });
+    const leader = cluster.leader!;
+    const member = cluster.running.find((peer) => peer !== leader)!;
+    const node = cluster.numberOf(member);
+    if (runsEtcd) {
+      cluster.failProbes(cluster.numberOf(leader), node, new PeerError("unsupported", "404"));
+      assert.ok(cluster.until(() => leader.peerStatus.runsEtcd(member.id)));
+    }
+    cluster.world.network.isolate(BigInt(node));
+    cluster.putMany(leader, 400);
+    assert.ok(cluster.awaitResponses());
+    cluster.world.network.heal();
+    assert.ok(cluster.awaitApplied());
+    assert.ok(cluster.snapshotsOf(member).length > 0);
+    assert.equal(leader.backend.checkpointId === 0, runsEtcd);
+  }
 });
 
 test("the leader's index checkpoint is loaded while the snapshot is still arriving", () => {
