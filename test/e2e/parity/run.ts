@@ -48,6 +48,8 @@ const ETCD_SHUTDOWN_MS = 8000;
 const RETENTION_MS = 400;
 /** A member that takes longer to serve after the faults have ended is considered frozen. */
 const RECOVERY_TIMEOUT_MS = 60_000;
+/** On a busy host, etcd itself needs most of a minute to load the large fixture and a snapshot. */
+const LARGE_RECOVERY_TIMEOUT_MS = 180_000;
 /** How long the clients continue after the recovery. */
 const COOL_DOWN_MS = 1500;
 const CALL_OPTIONS = { timeoutMs: 20_000 };
@@ -184,6 +186,8 @@ class Run {
   /** @throws Error if a member exits or freezes, or the cluster violates a guarantee */
   async runEpisode(episode: Episode, prefix: string): Promise<Record<string, Experience>> {
     const cluster = this.#cluster;
+    const recoveryTimeoutMs =
+      this.#options.largeScale === undefined ? RECOVERY_TIMEOUT_MS : LARGE_RECOVERY_TIMEOUT_MS;
     await cluster.makeLeader(cluster.members[episode.leader]!);
     const endpoints = cluster.endpoints.map((endpoint) =>
       this.#clientTls ? endpoint : `http://${endpoint}`,
@@ -215,7 +219,7 @@ class Run {
     await faultsEnd;
     const repairStartMs = performance.now();
     for (const repair of repairs) await repair();
-    await cluster.untilHealthy(RECOVERY_TIMEOUT_MS);
+    await cluster.untilHealthy(recoveryTimeoutMs);
     const recoveryMs = Math.round(performance.now() - repairStartMs);
     const [operations] = await Promise.all([actions, sleep(COOL_DOWN_MS)]);
 
@@ -223,7 +227,7 @@ class Run {
     for (const [name, { violations }] of Object.entries(reports)) {
       if (violations.length > 0) throw new Error(`${name}: ${violations[0]}`);
     }
-    await cluster.untilHealthy(RECOVERY_TIMEOUT_MS);
+    await cluster.untilHealthy(recoveryTimeoutMs);
     const verifyStartMs = performance.now();
     await this.#watches?.verify();
     const watchLagMs = Math.round(performance.now() - verifyStartMs);
