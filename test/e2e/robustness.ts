@@ -39,6 +39,9 @@ process.exit(runsHere ? await run(process.argv[3] ?? ".") : runInOwnNetwork());
 
 /** Runs this script again in a new network namespace. */
 function runInOwnNetwork(): number {
+  // Build first, because Go cannot download modules from inside the namespace.
+  stockBinaries("tests");
+  stockBinaries("3.6");
   // The tests' peer proxies hang after 16 failed connections, which a slow restart would exceed.
   // Drop the TCP resets from closed peer ports, so that each attempt takes seconds to fail.
   const start = `set -e
