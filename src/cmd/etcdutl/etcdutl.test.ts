@@ -146,6 +146,7 @@ describe("etcdutl", () => {
     const more = ["--data-dir", "/r", "--bump-revision", "100", "--mark-compacted"];
     assert.equal(await harness.run(...restore, ...more), 0, harness.err);
     assert.match(harness.err, /\trestored snapshot\t{"path": "\/d\/member\/snap\/db", /);
+    assert.doesNotMatch(harness.err, /miss changes/);
     assert.equal(await harness.run("hashkv", "/r/member/snap/db"), 0);
     assert.match(harness.out, /^\d+, 103, 103\n$/);
     assert.equal(await harness.run("hashkv", "/r/member/snap/db", "--rev", "3"), 1);
@@ -165,6 +166,7 @@ describe("etcdutl", () => {
       harness.disk.link("/d/member/snap/db", `/d/${name}`);
       const restore = ["snapshot", "restore", `/d/${name}`, "--skip-hash-check", "--data-dir"];
       assert.equal(await harness.run(...restore, `/r${at}`), 0, harness.err);
+      assert.match(harness.err, /\twarn\t.*silently miss changes.*--bump-revision/);
       assert.equal(await harness.run("hashkv", `/r${at}/member/snap/db`), 0);
       assert.match(harness.out, /^\d+, 3, -1\n$/);
       assert.equal(await harness.run(...restore, "/r", "--bump-revision", "5"), 128);

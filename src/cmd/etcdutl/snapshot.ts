@@ -25,6 +25,9 @@ import type { UtlSession } from "./utl-session.ts";
 /** The default of --initial-memory-map-size, which is accepted for compatibility but ignored. */
 const MEMORY_MAP_BYTES = 10n * 1024n ** 3n;
 const DEFAULT_PEER_URL = "http://localhost:2380";
+const UNBUMPED_WARNING =
+  "the revision goes back to the snapshot's, so watches that clients still have open will silently " +
+  "miss changes: restart those clients, or restore with --bump-revision 1000000000 --mark-compacted";
 
 type RestoreFlags = Record<
   "dataDir" | "walDir" | "name" | "cluster" | "token" | "peerUrls",
@@ -120,6 +123,7 @@ export async function prepareRestore(
       bumpRevision,
     });
     await toPromise(task).finally(() => source?.close());
+    if (bumpRevision === 0) session.log.warn(UNBUMPED_WARNING);
   };
 }
 
