@@ -237,7 +237,7 @@ export function isCreateRequest(bytes: Uint8Array, start: number, end: number): 
 
 /** A watcher's creation or cancellation. A rejected watcher has both `isCreated` and `isEnded`. */
 interface WatcherChange {
-  readonly watchId: number;
+  readonly watchId: bigint;
   /** True if this is the response to the oldest pending create request. */
   readonly isCreated: boolean;
   readonly isEnded: boolean;

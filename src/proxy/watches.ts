@@ -27,14 +27,14 @@ import {
   type WatchResponse,
   type WatchResponseInit,
 } from "../wire/generated/codecs/rpc-watch.ts";
-import { sizeNumber, writeNumber } from "../wire/protobuf/writer.ts";
+import { sizeBig, writeBig } from "../wire/protobuf/writer.ts";
 import type { StreamCall, StreamHandler } from "../wire/rpc.ts";
 import { Code, RpcError } from "../wire/status.ts";
 
 /** The protobuf tag of WatchResponse.watch_id. */
 const WATCH_ID_TAG = 2 << 3;
 /** The watch ID in responses that apply to no watcher or to all of them. */
-const NO_WATCHER = -1;
+const NO_WATCHER = -1n;
 const DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream";
 /**
  * Limits the requests that wait on one stream while a watcher is being created. The limit is high
@@ -205,7 +205,7 @@ class UpstreamWatch {
     this.#coalescer.translate(response);
     this.#coalescer.coalescedResponses.add(this.clients.size - 1);
     // Encode once, without a watch ID (protobuf omits 0). `sendEncoded` appends each client's ID.
-    const message = encodeWatchResponse({ ...response, watchId: 0 });
+    const message = encodeWatchResponse({ ...response, watchId: 0n });
     for (const client of this.clients) {
       if (firstRevision >= client.nextRevision) client.stream.sendEncoded(client.id, message);
       else client.sendUnseen(response);
@@ -271,7 +271,7 @@ class ClientWatcher {
   readonly createResponseSent: Promise<void>;
   onCreateResponseSent: () => void = () => {};
   #isCreated = false;
-  id: number;
+  id: bigint;
   /**
    * The client has received all events before this revision. 0 means that the watch starts from
    * now, and that its revision is not known yet.
@@ -284,7 +284,7 @@ class ClientWatcher {
     this.id = request.watchId;
     this.nextRevision = request.startRevision;
     // The client library reassembles fragments.
-    this.create = { ...request, watchId: 0, startRevision: 0, fragment: false };
+    this.create = { ...request, watchId: 0n, startRevision: 0, fragment: false };
     const { token = "", requireLeader = false } = stream.options;
     const bytes = encodeWatchCreateRequest(this.create);
     this.coalescingKey = `${token} ${requireLeader} ${latin1(bytes)}`;
@@ -339,8 +339,8 @@ class ClientStream implements StreamHandler {
   readonly options: CallOptions;
   readonly #coalescer: WatchCoalescer;
   readonly #translateRequest: (bytes: Uint8Array) => Uint8Array;
-  readonly #watchers = new Map<number, ClientWatcher>();
-  #nextId = 0;
+  readonly #watchers = new Map<bigint, ClientWatcher>();
+  #nextId = 0n;
   /** Resolves when all requests received so far have been handled. */
   #lastRequest: Promise<void> = Promise.resolve();
   #queuedRequests = 0;
@@ -420,7 +420,7 @@ class ClientStream implements StreamHandler {
 
   /** Assigns an ID to a new watcher. */
   register(watcher: ClientWatcher): void {
-    if (watcher.id === 0) {
+    if (watcher.id === 0n) {
       while (this.#watchers.has(this.#nextId)) this.#nextId++;
       watcher.id = this.#nextId++;
     }
@@ -436,7 +436,7 @@ class ClientStream implements StreamHandler {
 
   send(response: WatchResponseInit): void {
     // The ID 0 appends nothing, because `response` already contains the watch ID.
-    this.sendEncoded(0, encodeWatchResponse(response));
+    this.sendEncoded(0n, encodeWatchResponse(response));
   }
 
   /** Records a watcher's progress. Sends one notification when all watchers have reported. */
@@ -452,13 +452,13 @@ class ClientStream implements StreamHandler {
    * Sends a shared, pre-encoded response to one watcher. Protobuf allows any field order, so the
    * watch ID is appended.
    */
-  sendEncoded(id: number, message: Uint8Array): void {
-    const offset = this.call.reserve(message.length + (id === 0 ? 0 : 1 + sizeNumber(id)));
+  sendEncoded(id: bigint, message: Uint8Array): void {
+    const offset = this.call.reserve(message.length + (id === 0n ? 0 : 1 + sizeBig(id)));
     const { buffer } = this.call;
     buffer.set(message, offset);
-    if (id !== 0) {
+    if (id !== 0n) {
       buffer[offset + message.length] = WATCH_ID_TAG;
-      writeNumber(buffer, offset + message.length + 1, id);
+      writeBig(buffer, offset + message.length + 1, id);
     }
     this.call.sendMessage();
   }
@@ -478,7 +478,7 @@ class ClientStream implements StreamHandler {
    * requests by their order.
    */
   async #create(request: WatchCreateRequest): Promise<void> {
-    if (request.watchId !== 0 && this.#watchers.has(request.watchId)) {
+    if (request.watchId !== 0n && this.#watchers.has(request.watchId)) {
       const rejection = { created: true, canceled: true, cancelReason: DUPLICATE_ID };
       this.send({ header: this.header, watchId: NO_WATCHER, ...rejection });
       return;
@@ -489,7 +489,7 @@ class ClientStream implements StreamHandler {
     this.#pendingWatcher = undefined;
   }
 
-  #cancel(id: number): void {
+  #cancel(id: bigint): void {
     const watcher = this.#watchers.get(id);
     if (watcher === undefined) return;
     watcher.watch?.remove(watcher);

@@ -194,8 +194,8 @@ export class State {
   }
 
   /**
-   * Resumes unfinished compactions, loads the members and alarms, and finishes loading the auth
-   * state.
+   * Resumes unfinished compactions, loads the tombstone summary, the members and the alarms, and
+   * finishes loading the auth state.
    */
   finishRestore(unfinishedCompactions: readonly UnfinishedCompaction[]): void {
     for (const compaction of unfinishedCompactions) {
@@ -204,6 +204,7 @@ export class State {
       const fields = { "scheduled-compact-revision": compaction.revision };
       this.#options.log.info("resume scheduled compaction", fields);
     }
+    this.mvcc.tombstoneSummary.load(this.records, this.mvcc.compactRevision);
     this.members.restore();
     this.alarms.restore();
     this.authStore.finishRestore();

@@ -19,10 +19,10 @@ import type { Inode } from "./bolt/node.ts";
 import type { Run } from "./bolt/output.ts";
 import type { Tree } from "./bolt/tree.ts";
 import type { Commit, Tx } from "./bolt/tx.ts";
-import { addEntry, type Checksums, RunningChecksums } from "./checksum.ts";
+import { addEntry, type Checksums, hasChecksums, RunningChecksums } from "./checksum.ts";
 import { Defragmentation } from "./defragmentation.ts";
 import { deleteRecords } from "./record-deletion.ts";
-import { Bucket, MetaKey } from "./schema.ts";
+import { Bucket, MetaKey, storedTombstoneSummaryKeys } from "./schema.ts";
 import { encodeCommitHint, readStoreSummary, type Store } from "./store.ts";
 
 /** The polling interval while a replacement waits for readers to finish. */
@@ -122,7 +122,19 @@ export class CommitQueue {
     this.#openBatch = this.#newBatch();
     this.#openBatch.mustCommit = missingBuckets.length > 0;
     this.#batches = [this.#openBatch];
+    if (!hasChecksums(store.db.view)) this.#discardTombstoneSummary(store);
     if (!store.db.freelist.isComplete) this.#scanFreelist(store);
+  }
+
+  /**
+   * etcd wrote the file last, and may have deleted tombstones that the summary lacks. The next
+   * commit can make the file look like our own again, so the summary must go in that commit.
+   */
+  #discardTombstoneSummary(store: Store): void {
+    const meta = store.db.view.bucket(Bucket.meta);
+    for (const key of storedTombstoneSummaryKeys((part) => meta?.get(part))) {
+      this.#openBatch.change(Bucket.meta, key, /* value */ undefined);
+    }
   }
 
   /** Scans for free pages in the background. */

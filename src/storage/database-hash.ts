@@ -10,7 +10,7 @@ import type { Meta } from "./bolt/meta.ts";
 import { ELEMENT_BYTES, type PageSource } from "./bolt/page.ts";
 import { ReusedMemory, scanBucket } from "./bolt/scan.ts";
 import { BULK_STEP_BYTES, type BulkJob, whenCached } from "./bulk.ts";
-import { Bucket, isTombstoneJournalKey, MetaKey } from "./schema.ts";
+import { Bucket, isTombstoneJournalKey, isTombstoneSummaryKey, MetaKey } from "./schema.ts";
 
 const SKIPPED_META_KEYS: ReadonlySet<string> = new Set(
   [
@@ -25,7 +25,7 @@ const SKIPPED_META_KEYS: ReadonlySet<string> = new Set(
 );
 
 function isSkippedMetaKey(key: string): boolean {
-  return SKIPPED_META_KEYS.has(key) || isTombstoneJournalKey(key);
+  return SKIPPED_META_KEYS.has(key) || isTombstoneJournalKey(key) || isTombstoneSummaryKey(key);
 }
 
 export const databaseHashJob: BulkJob<{ readonly meta: Meta }, number> = {

@@ -20,6 +20,7 @@
 //                                                         see `CommitHint` (store.ts)
 //                     quorateChecksums                    two u32 BE; see checksum.ts
 //                     quorateTombstones + revision        see tombstone-journal.ts
+//                     quorateSummary + number             see tombstone-summary.ts
 //   lease             id u64 BE                           leasepb.Lease
 //   alarm             etcdserverpb.AlarmMember            empty
 //   auth              authEnabled, authRevision           0x00/0x01, u64 BE
@@ -54,6 +55,7 @@ export type BucketName = (typeof Bucket)[keyof typeof Bucket];
 export const ALL_BUCKETS: readonly BucketName[] = Object.values(Bucket);
 
 const TOMBSTONE_JOURNAL_PREFIX = "quorateTombstones";
+const TOMBSTONE_SUMMARY_PREFIX = "quorateSummary";
 
 export const MetaKey: {
   readonly [name in
@@ -87,6 +89,27 @@ export const MetaKey: {
 /** `key` is a key of the meta bucket, as a latin1 string. */
 export function isTombstoneJournalKey(key: string): boolean {
   return key.startsWith(TOMBSTONE_JOURNAL_PREFIX);
+}
+
+/** Returns the key of one part of the tombstone summary. The parts are numbered from 0. */
+export function tombstoneSummaryKey(number: number): Uint8Array {
+  return latin1Bytes(`${TOMBSTONE_SUMMARY_PREFIX}${number}`);
+}
+
+/** `key` is a key of the meta bucket, as a latin1 string. */
+export function isTombstoneSummaryKey(key: string): boolean {
+  return key.startsWith(TOMBSTONE_SUMMARY_PREFIX);
+}
+
+/** Returns the keys of the stored parts of the tombstone summary, in order. */
+export function storedTombstoneSummaryKeys(
+  get: (key: Uint8Array) => Uint8Array | undefined,
+): Uint8Array[] {
+  const keys: Uint8Array[] = [];
+  while (get(tombstoneSummaryKey(keys.length)) !== undefined) {
+    keys.push(tombstoneSummaryKey(keys.length));
+  }
+  return keys;
 }
 
 export const AuthKey: { readonly [name in "enabled" | "revision"]: Uint8Array } = {

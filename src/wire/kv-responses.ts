@@ -182,6 +182,18 @@ export function writeRangeResponseTail(
   return offset;
 }
 
+/**
+ * Returns filler of exactly `sizeBytes`, at least 2, that may follow any field of a RangeResponse.
+ * It repeats `more = true`, so that even a client that ignores the call's status does not take a
+ * truncated result for a complete one.
+ */
+export function rangeResponsePadding(sizeBytes: number): Uint8Array {
+  const padding = Buffer.alloc(sizeBytes, Uint8Array.of(MORE_TAG, 1));
+  // An odd size takes one varint of two bytes.
+  if (sizeBytes % 2 === 1) padding.set([0x81, 0], sizeBytes - 2);
+  return padding;
+}
+
 export function sizeRangeResponse(
   header: HeaderTemplate,
   revision: number,

@@ -472,7 +472,7 @@ const GO_BYTES: readonly (readonly [string, Value, string])[] = [
   ],
   [
     "etcdserverpb.WatchCreateRequest",
-    { key: bytes("k"), startRevision: -5, filters: [1, 0], watchId: 300 },
+    { key: bytes("k"), startRevision: -5, filters: [1, 0], watchId: 300n },
     "0a016b18fbffffffffffffffff012a02010038ac02",
   ],
   [

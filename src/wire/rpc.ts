@@ -137,6 +137,12 @@ export interface ResponseSource {
 export interface ResponseStream {
   /** Aborts a response that cannot be completed. The client sees a broken stream. */
   abort(): void;
+  /**
+   * Makes the call end with `error` after the message, which gRPC clients then discard. The source
+   * must still produce the announced number of bytes, as a well-formed message. Absent if the
+   * transport has no status after the message.
+   */
+  failAfterMessage?(error: RpcError): void;
 }
 
 export interface StreamCall extends Caller, ResponseBuffer {

@@ -167,13 +167,13 @@ async function runTenant(name: string, { endpoint }: ClusterMember): Promise<voi
     };
     for (const [at, key] of keys.entries()) {
       const rangeEnd = at % 4 < 2 ? new Uint8Array(0) : prefixEnd(key);
-      stream.send({ createRequest: { key, rangeEnd, watchId: at + 1 } });
+      stream.send({ createRequest: { key, rangeEnd, watchId: BigInt(at + 1) } });
     }
     await receive(keys.length);
     await Promise.all(keys.map((key, at) => runKey(client, key, at % 2 === 0)));
     // Each watcher gets a put and a delete, which may share a response.
     for (let events = 0; events < 2 * keys.length; ) events += (await stream.next())!.events.length;
-    for (let watchId = 1; watchId <= keys.length; watchId += 2) {
+    for (let watchId = 1n; watchId <= keys.length; watchId += 2n) {
       stream.send({ cancelRequest: { watchId } });
     }
     await receive(keys.length / 2);

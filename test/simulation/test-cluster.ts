@@ -382,7 +382,7 @@ export class TestCluster {
     });
     const stream = member.watch.openStream(sink, () => assert.fail("compacted"));
     const all = { from: "", to: undefined };
-    member.watch.create(stream, { ...all, flags: 0, startRevision: 0, id: 0 });
+    member.watch.create(stream, { ...all, flags: 0, startRevision: 0, id: 0n });
     return revisions;
   }
 

@@ -103,7 +103,7 @@ const FIRST_EXTENSION_NUMBER = 1000;
 const ID_FIELDS: ReadonlySet<string> = new Set([
   ..."ID id member_id member_ID memberID cluster_id ClusterID node_id NodeID targetID".split(" "),
   ..."leader_id reporter_id disputed_by withheld_from unverified_copies".split(" "),
-  ..."repeated_snapshots_to not_replicating_to member_ids lease_ids".split(" "),
+  ..."repeated_snapshots_to not_replicating_to member_ids lease_ids watch_id".split(" "),
   ..."lease leader from to vote voters learners voters_outgoing learners_next".split(" "),
 ]);
 

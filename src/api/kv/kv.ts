@@ -7,6 +7,8 @@
 import type { Waiter } from "../../server/replication/proposals.ts";
 import type { ReadWaiter } from "../../server/replication/reads.ts";
 import { putCostForLengths } from "../../state/accounting/quota.ts";
+import { keyRangeOf } from "../../state/mvcc/mvcc.ts";
+import { findQuietThrough } from "../../state/mvcc/quiet-range.ts";
 import type { ApplyOutcome } from "../../state/outcome.ts";
 import { RangeResult, range } from "../../state/range/range.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -29,6 +31,7 @@ import { PutView, RangeView, viewPut, viewRange } from "../../wire/kv-requests.t
 import { sizePutResponse, writePutResponse } from "../../wire/kv-responses.ts";
 import { type Method, type UnaryCall, unary } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
+import { runStepsForCall } from "../common/run-for-call.ts";
 import { type Encoder, ProposalWaiter, send, sendChunks } from "../common/send.ts";
 import { failWrite, type KvBackend } from "./backend.ts";
 import { RangeResponder, sendRange } from "./range-responder.ts";
@@ -129,6 +132,25 @@ export class KvService {
     }
     // Keep automatic compaction from removing a past revision that clients still read.
     if (view.revision > 0) member.recordRead(view.revision);
+    if (member.mvcc.isAutoCompacted(view.revision)) this.#readIfQuiet(call, bytes, start, end);
+    else this.#read(call, bytes, start, end, view);
+  }
+
+  /** Reads at a later revision, if the range is the same there. Otherwise the read fails. */
+  #readIfQuiet(call: UnaryCall, bytes: Uint8Array, start: number, end: number): void {
+    const member = this.#member;
+    const request = new Uint8Array(bytes.subarray(start, end));
+    const view = new RangeView();
+    viewRange(request, 0, request.length, view);
+    const check = findQuietThrough(member.mvcc, keyRangeOf(request, view), view.revision + 1);
+    runStepsForCall(member, call, Paths.KV.Range, check, (quietThrough) => {
+      view.revision = quietThrough ?? view.revision;
+      this.#read(call, request, 0, request.length, view);
+    });
+  }
+
+  #read(call: UnaryCall, bytes: Uint8Array, start: number, end: number, view: RangeView): void {
+    const member = this.#member;
     const { metrics, clock, mvcc } = member;
     const result = this.#result;
     const startMs = clock.monotonicMs();

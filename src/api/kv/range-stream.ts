@@ -3,9 +3,12 @@
 // Range response. Backpressure from the client limits how far the member reads ahead.
 
 import { copyBytes } from "../../base/copy-bytes.ts";
+import { GeneratorJob } from "../../base/job.ts";
 import type { Timer } from "../../io/io.ts";
 import { toInternalError } from "../../server/replication/internal-error.ts";
 import { copyBounds, type KeyBounds } from "../../server/usage/client-activity.ts";
+import { keyRangeOf } from "../../state/mvcc/mvcc.ts";
+import { findQuietThrough } from "../../state/mvcc/quiet-range.ts";
 import { RangeResult } from "../../state/range/range.ts";
 import { RangeCursor } from "../../state/range/range-cursor.ts";
 import { SizedRange } from "../../state/range/sized-range.ts";
@@ -102,13 +105,17 @@ function checkSupported(view: RangeView): RpcError | null {
  * Sends a range in chunks. The member keeps only a position and a revision for a client that has
  * stopped reading, plus 4 bytes per key if the range is sorted. The revision is pinned against
  * compaction only while the client keeps reading. If the revision is compacted while the client is
- * not reading, the stream fails, as in etcd.
+ * not reading, the stream fails, as in etcd, unless the compaction was automatic and the range has
+ * been quiet.
  */
 class RangeStream {
   readonly #member: KvBackend;
   readonly #call: StreamCall;
   readonly #request: Uint8Array;
-  /** The parsed request. Its revision is set when the stream starts. */
+  /**
+   * The parsed request. Its revision is set when the stream starts, and advances if the range is
+   * the same at a later one.
+   */
   readonly #view: RangeView;
   /**
    * - `SizedRange` for a list in key order, which copies records as a large Range does.
@@ -125,6 +132,8 @@ class RangeStream {
   #headerRevision = 0;
   #isPinned = false;
   #isPinRevoked = false;
+  /** Runs while the revision is below an automatic compaction. */
+  #quietCheck: GeneratorJob<number | undefined> | undefined;
   #unpinTimer: Timer | undefined;
   /** True once a `SizedRange` has been measured, or a cursor has read the whole range. */
   #isScanned = false;
@@ -162,8 +171,6 @@ class RangeStream {
       return;
     }
     if (this.#view.revision > 0) this.#member.recordRead(this.#view.revision);
-    if (this.#isClosed || !this.#checkReadable()) return;
-    this.#headerRevision = mvcc.readRevision;
     this.#lastSliceEndMs = clock.monotonicMs();
     this.#pump(/* untilMs */ 0);
   };
@@ -220,9 +227,11 @@ class RangeStream {
   /**
    * Fails the call and returns false if the revision was compacted while it was not pinned, or if a
    * snapshot has replaced the sorted keys. Otherwise pins the revision again, if that is allowed.
+   * Also returns false while the range is being checked for events.
    */
   #checkReadable(): boolean {
     if (this.#isPinned) return true;
+    if (!this.#skipAutoCompaction()) return false;
     const { mvcc } = this.#member;
     const view = this.#view;
     const isStale = this.#reader instanceof SortedCursor && this.#reader.isStale;
@@ -238,6 +247,20 @@ class RangeStream {
     this.#isPinned = true;
     mvcc.pins.add(view.revision);
     mvcc.pins.abortCallbacks.set(this.#revokePin, view.revision);
+    return true;
+  }
+
+  /** Advances the revision past an automatic compaction, if possible. Returns true when done. */
+  #skipAutoCompaction(): boolean {
+    const { mvcc } = this.#member;
+    const view = this.#view;
+    if (!mvcc.isAutoCompacted(view.revision)) return true;
+    const check = (this.#quietCheck ??= new GeneratorJob(
+      findQuietThrough(mvcc, keyRangeOf(this.#request, view), view.revision + 1),
+    ));
+    if (!check.step()) return false;
+    view.revision = check.result ?? view.revision;
+    this.#quietCheck = undefined;
     return true;
   }
 
@@ -258,6 +281,7 @@ class RangeStream {
   #openReader(): SizedRange | SortedCursor | RangeCursor {
     const { mvcc } = this.#member;
     const view = this.#view;
+    this.#headerRevision = mvcc.readRevision;
     if (view.sortTarget !== SortTarget.KEY && !view.countOnly) {
       return new SortedCursor(mvcc, this.#request, view, this.#result, mvcc.readRevision);
     }
@@ -272,6 +296,7 @@ class RangeStream {
 
   /** Takes one step. Returns true if the next one may follow in the same time slice. */
   #sendChunk(): boolean {
+    if (this.#reader === null && !this.#checkReadable()) return false;
     const reader = (this.#reader ??= this.#openReader());
     return reader instanceof SizedRange ? this.#sendCopied(reader) : this.#sendFromCursor(reader);
   }

@@ -401,8 +401,7 @@ function read(member: KvBackend, call: UnaryCall, bytes: Uint8Array): void {
   }
   // The transaction continues in later event-loop iterations, and its remaining ranges may read any
   // revision that has not been compacted yet. Keep compaction from removing those revisions.
-  const { compactRevision } = mvcc;
-  mvcc.pins.add(compactRevision);
+  mvcc.pins.add(job.oldestRevision);
   const pinnedJob = {
     step: () => job.step(),
     get heldBytes() {
@@ -410,7 +409,7 @@ function read(member: KvBackend, call: UnaryCall, bytes: Uint8Array): void {
     },
     close: () => {
       job.close();
-      mvcc.pins.remove(compactRevision);
+      mvcc.pins.remove(job.oldestRevision);
     },
   };
   runJobForCall(member, call, METHOD, pinnedJob, respond);

@@ -47,7 +47,7 @@ interface WatchBackend extends ServiceContext {
 }
 
 /** The watch ID in responses that apply to no watcher or to all watchers. */
-const NO_WATCHER = -1;
+const NO_WATCHER = -1n;
 
 const EMPTY_RANGE = "mvcc: watcher range is empty";
 const DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream";
@@ -69,6 +69,9 @@ const MAX_QUEUED_REQUESTS = 100_000;
 export const QUEUED_REQUEST_OVERHEAD_BYTES = 512;
 /** Queued requests handled per event-loop iteration. */
 const REPLAY_BATCH_SIZE = 1000;
+
+/** The number of watchers that a stream remembers after a compaction has canceled them. */
+const MAX_COMPACTED_IDS = 1000;
 
 /** Progress requests are coalesced on a stream whose number of watchers exceeds this threshold. */
 const PROGRESS_COALESCING_THRESHOLD = 100;
@@ -93,6 +96,11 @@ class WatchCall implements StreamHandler, AuthorizedCall {
   readonly #member: WatchBackend;
   readonly #call: StreamCall;
   readonly #reauthorizer: Reauthorizer;
+  /**
+   * The latest watchers that a compaction has canceled. etcd keeps such a watcher until its client
+   * cancels it too, so a client may wait for the response to that request.
+   */
+  #compactedIds: Set<bigint> | undefined;
   #timer: Timer | undefined;
   #isProgressScheduled = false;
   /** True if the current round of periodic notifications has found a watcher that wants them. */
@@ -116,6 +124,9 @@ class WatchCall implements StreamHandler, AuthorizedCall {
     member.activity.watchCalls.add(this);
     // The callback reports a watcher that was removed because its next revision was compacted.
     this.stream = member.watch.openStream(call, (id, compactRevision) => {
+      const compactedIds = (this.#compactedIds ??= new Set()).add(id);
+      if (compactedIds.size > MAX_COMPACTED_IDS)
+        compactedIds.delete(compactedIds.values().next().value!);
       // As in etcd, the header has no revision.
       this.#send({
         header: member.headers.encode(0),
@@ -273,12 +284,14 @@ class WatchCall implements StreamHandler, AuthorizedCall {
     if (request.startRevision < 0) return COMPACTED;
     if (authError !== null) return statusText(authError);
     if (range === undefined) return EMPTY_RANGE;
-    const isTaken = request.watchId !== 0 && this.stream.watchers.has(request.watchId);
+    const isTaken = request.watchId !== 0n && this.stream.watchers.has(request.watchId);
     return isTaken ? DUPLICATE_ID : undefined;
   }
 
-  #cancel(id: number): void {
-    if (this.#member.watch.cancel(this.stream, id)) this.#respond(id, { canceled: true });
+  #cancel(id: bigint): void {
+    const wasCompacted = this.#compactedIds?.delete(id) === true;
+    const wasActive = this.#member.watch.cancel(this.stream, id);
+    if (wasActive || wasCompacted) this.#respond(id, { canceled: true });
   }
 
   /**
@@ -343,12 +356,12 @@ class WatchCall implements StreamHandler, AuthorizedCall {
     watcher.hasRecentEvents = false;
   }
 
-  #reportProgress(watchId: number): void {
+  #reportProgress(watchId: bigint): void {
     const { watch } = this.#member;
     this.#send({ header: this.#member.headers.encode(watch.sentRevision), watchId });
   }
 
-  #respond(watchId: number, rest: WatchResponseInit): void {
+  #respond(watchId: bigint, rest: WatchResponseInit): void {
     this.#send({ header: this.#member.headers.encode(), watchId, ...rest });
   }
 

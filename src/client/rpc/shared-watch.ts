@@ -39,7 +39,7 @@ const EVENT_OVERHEAD_BYTES = 256;
  * the server is not that proxy. We detect the proxy by its watch IDs: it ignores the large IDs that
  * we choose and counts from 0.
  */
-const FIRST_WATCH_ID = 2 ** 30;
+const FIRST_WATCH_ID = 2n ** 30n;
 /** The maximum number of in-flight create requests if the server is not that proxy. */
 const MAX_PIPELINED_CREATES = 100;
 
@@ -65,7 +65,7 @@ const pools = new WeakMap<CallEngine, StreamPool>();
 export class WatchSubscription {
   readonly createRequest: WatchCreate;
   /** Undefined until the server has created the watcher. */
-  watchId: number | undefined;
+  watchId: bigint | undefined;
   readonly #stream: SharedStream;
   readonly #signal: AbortSignal | undefined;
   readonly #buffer = new Fifo<WatchResponse>();
@@ -137,7 +137,7 @@ class SharedStream {
   readonly #pool: StreamPool;
   readonly #closed = new AbortController();
   readonly #subscriptions = new Set<WatchSubscription>();
-  readonly #byWatchId = new Map<number, WatchSubscription>();
+  readonly #byWatchId = new Map<bigint, WatchSubscription>();
   readonly #unsentCreates = new Set<WatchSubscription>();
   /** Create requests that await a response, even if their subscription has ended. */
   readonly #inFlightCreates = new Fifo<WatchSubscription>();
@@ -226,7 +226,7 @@ class SharedStream {
     this.#sendCreates();
   }
 
-  #cancel(watchId: number): void {
+  #cancel(watchId: bigint): void {
     this.#byWatchId.delete(watchId);
     this.#stream?.send({ cancelRequest: { watchId } });
   }

@@ -83,7 +83,7 @@ test("a watcher renews an expired token, up to a limit", async () => {
   const rejected: WatchResponseInit = {
     created: true,
     canceled: true,
-    watchId: -1,
+    watchId: -1n,
     cancelReason: statusText(Errors.InvalidAuthToken),
   };
   const streams = [[created(7), event(8), LOST], [rejected], [created(9), event(9)]];

@@ -186,7 +186,7 @@ export class Tracing {
     if (span === null) return open(call);
     /** Operations awaiting their first response, in request order. */
     const pending: (Span | undefined)[] = [];
-    const watchers = new Map<number, Span | undefined>();
+    const watchers = new Map<bigint, Span | undefined>();
     const isWatch = path === Paths.Watch.Watch;
     return observeStream(open, call, {
       onRequest: (bytes, start, end) => {

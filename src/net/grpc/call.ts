@@ -200,6 +200,10 @@ export class GrpcCall implements UnaryCall, StreamCall, ResponseStream, StreamSi
     this.#stream.reset(ErrorCode.RefusedStream);
   }
 
+  failAfterMessage(error: RpcError): void {
+    this.#stream.ending = { kind: "fields", fields: statusFields(error) };
+  }
+
   /** Records the metrics for a successful unary response. */
   #countResponse(sizeBytes: number): void {
     this.#countMessage(sizeBytes);
@@ -388,10 +392,7 @@ export class GrpcCall implements UnaryCall, StreamCall, ResponseStream, StreamSi
   #sendErrorStatus(error: RpcError): void {
     this.#countCall(error.code);
     const stream = this.#stream;
-    const status: HeaderFields = [
-      ["grpc-status", String(error.code)],
-      ["grpc-message", percentEncode(error.message)],
-    ];
+    const status = statusFields(error);
     const fields = stream.headersSent ? status : [...GRPC_HEAD, ...status];
     stream.sender.end(stream, { kind: "fields", fields });
   }
@@ -555,4 +556,11 @@ class MessageReader implements PartialMessage {
     this.#sink.onReadError(error);
     return end;
   }
+}
+
+function statusFields(error: RpcError): HeaderFields {
+  return [
+    ["grpc-status", String(error.code)],
+    ["grpc-message", percentEncode(error.message)],
+  ];
 }

@@ -27,7 +27,8 @@
 // because auto-maintenance has already compacted past that revision. A client's request therefore
 // fails with ErrCompacted only if a client has already requested that revision or a later one.
 // While auto-maintenance is ahead of the clients, the meta bucket stores the highest revision that
-// clients have requested.
+// clients have requested. Reads and watches of quiet key ranges keep working down to that revision
+// (quiet-range.ts), for which a round saves its tombstones in a summary before it deletes them.
 
 import { assert } from "../../base/assert.ts";
 import { GeneratorJob } from "../../base/job.ts";
@@ -197,13 +198,15 @@ export class Compaction {
 
   /** Schedules a compaction. Revision 0 is allowed once, on a store that was never compacted. */
   schedule(revision: number, by: "client" | "auto-maintenance"): RpcError | null {
-    const { compactRevision, currentRevision } = this.#mvcc;
+    const { compactRevision, currentRevision, tombstoneSummary } = this.#mvcc;
     if (revision > currentRevision) return Errors.FutureRev;
     const requested = this.#clientRevision;
     const isNewClientRequest = by === "client" && revision > requested;
     if (revision <= compactRevision && !isNewClientRequest) return Errors.Compacted;
     if (revision > compactRevision) this.#addOrExtend(revision);
     this.#setClientRevision(isNewClientRequest ? revision : Math.max(0, requested));
+    if (isNewClientRequest) tombstoneSummary.raiseFloor(revision);
+    this.#saveTombstoneSummary();
     return null;
   }
 
@@ -249,7 +252,9 @@ export class Compaction {
     const revision = (this.#roundRevision ??= this.#nextRoundRevision(job));
     switch (job.phase) {
       case "collect":
-        if (this.#collect(revision)) job.phase = "delete";
+        if (!this.#collect(revision)) return "index";
+        if (this.#mvcc.tombstoneSummary.hasUnsavedTombstones) this.#saveTombstoneSummary();
+        job.phase = "delete";
         return "index";
       case "delete":
         if (this.#delete(job)) job.phase = "trim";
@@ -295,6 +300,11 @@ export class Compaction {
     const key = MetaKey.clientCompactRev;
     if (revision < compactRevision) records.put(Bucket.meta, key, revisionBytes(revision, 0));
     else if (records.get(Bucket.meta, key) !== undefined) records.delete(Bucket.meta, key);
+  }
+
+  #saveTombstoneSummary(): void {
+    const { tombstoneSummary, records, compactRevision } = this.#mvcc;
+    tombstoneSummary.save(records, compactRevision);
   }
 
   #addOrExtend(revision: number): void {
@@ -442,7 +452,11 @@ export class Compaction {
   /** Queues a record for deletion. A tombstone has no size and no checksum. */
   #addObsolete(main: number, sub: number, slot: number, sizeBytes = 0, checksum = 0): void {
     this.#obsolete.push(main, sub, slot, sizeBytes, checksum);
-    this.#obsoleteBytes += sizeBytes || tombstoneRecordBytes(this.#mvcc.index.keyOf(slot));
+    this.#obsoleteBytes += sizeBytes;
+    if (sizeBytes > 0) return;
+    const key = this.#mvcc.index.keyOf(slot);
+    this.#obsoleteBytes += tombstoneRecordBytes(key);
+    this.#mvcc.tombstoneSummary.add(key, main);
   }
 
   /** Deletes some of the collected records. Returns true when none remain. */

@@ -123,7 +123,7 @@ function headOf(key: string, at: number): number {
 }
 
 /** Returns how many leading characters `a` and `b` share, at most `limit`. */
-function sharedLength(a: string, b: string, limit: number): number {
+export function sharedLength(a: string, b: string, limit: number): number {
   const end = Math.min(a.length, b.length, limit);
   let at = 0;
   while (at < end && a.charCodeAt(at) === b.charCodeAt(at)) at++;

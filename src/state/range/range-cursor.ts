@@ -2,13 +2,13 @@
 // loader, and the cursor for key order. A read runs in steps of bounded work, so that it does not
 // block the event loop. See range.ts for an overview.
 
-import { latin1, writeLatin1 } from "../../base/latin1.ts";
+import { writeLatin1 } from "../../base/latin1.ts";
 import { SortOrder, SortTarget } from "../../wire/generated/messages/rpc-kv.ts";
 import { KeyValueView, viewKeyValue, writeKeyValueOf } from "../../wire/key-value.ts";
 import type { RangeView } from "../../wire/kv-requests.ts";
 import type { KeyHistory } from "../mvcc/key-history.ts";
 import { KeyValueList } from "../mvcc/key-value-list.ts";
-import { decodeRangeEnd, type Mvcc } from "../mvcc/mvcc.ts";
+import { keyRangeOf, type Mvcc } from "../mvcc/mvcc.ts";
 import type { RangeResult } from "./range.ts";
 
 /** Reports whether a key with these revisions passes the filters. */
@@ -107,11 +107,8 @@ export abstract class KeyScan {
     mvcc.metrics.ranges.value++;
     result.revision = newestRevision;
     this.revision = view.revision > 0 ? view.revision : newestRevision;
-    const from = latin1(bytes, view.keyStart, view.keyEnd);
-    this.#to =
-      view.rangeEndStart === view.rangeEndEnd
-        ? `${from}\0`
-        : decodeRangeEnd(bytes, view.rangeEndStart, view.rangeEndEnd);
+    const { from, to } = keyRangeOf(bytes, view);
+    this.#to = to;
     this.#scanLimit = scanLimitOf(view);
     this.#isKeyOrder = isKeyOrder(view);
     // The index's counts of live keys apply only to the newest revision, and are inconsistent while

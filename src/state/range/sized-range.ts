@@ -17,6 +17,7 @@
 // passes then follow the sorted list instead of the key index.
 
 import { assert } from "../../base/assert.ts";
+import type { Steps } from "../../base/job.ts";
 import { latin1, writeLatin1 } from "../../base/latin1.ts";
 import { COPY_BATCH_BYTES } from "../../storage/background-copier.ts";
 import { MAX_COPIES, RecordCopies } from "../../storage/record-copies.ts";
@@ -31,6 +32,7 @@ import type { RangeView } from "../../wire/kv-requests.ts";
 import { KVS_TAG } from "../../wire/kv-responses.ts";
 import { sizeDelimited, writeUint32 } from "../../wire/protobuf/writer.ts";
 import { decodeRangeEnd, type Mvcc, type RangeSource } from "../mvcc/mvcc.ts";
+import { findQuietThrough } from "../mvcc/quiet-range.ts";
 import { rememberCount, rememberedCount } from "./page-counts.ts";
 import { RangeResult } from "./range.ts";
 import { isKeyOrder, passesFilters } from "./range-cursor.ts";
@@ -69,7 +71,8 @@ export class SizedRange {
   readonly sorted: SortedCursor | undefined;
   #mvcc: RangeSource;
   readonly #request: RangeView;
-  readonly #revision: number;
+  /** Advances if the range is the same at a later revision; see `reopen`. */
+  #revision: number;
   readonly #startKey: string;
   readonly #endKey: string | undefined;
   /** The next key to measure, or undefined at the end of that pass. */
@@ -132,6 +135,28 @@ export class SizedRange {
     source.pins.add(this.#revision);
     source.pins.abortCallbacks.set(this.#onAbort, this.#revision);
   };
+
+  /**
+   * Checks whether a range that was closed for a compaction can continue, and if so, pins a later
+   * revision at which the unsent keys are the same. Returns false if it cannot continue.
+   */
+  *reopen(mvcc: Mvcc): Steps<boolean> {
+    const { index } = this.#mvcc;
+    const from = this.sorted === undefined ? this.#planned.key : this.#startKey;
+    const keys = { from, to: this.#endKey };
+    const quietThrough = yield* findQuietThrough(mvcc, keys, this.#revision + 1);
+    // The slots of a sorted range are valid only in the index that they came from.
+    if (quietThrough === undefined || mvcc.index !== index) return false;
+    this.#revision = quietThrough;
+    this.#moveTo(mvcc);
+    this.beginStreaming();
+    return true;
+  }
+
+  /** The revision that the range reads and pins. */
+  get revision(): number {
+    return this.#revision;
+  }
 
   /** Call it when the range is measured, and its progress begins to depend on a client. */
   beginStreaming(): void {

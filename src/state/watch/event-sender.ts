@@ -9,8 +9,10 @@ import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
 import type { HeaderTemplate } from "../../wire/kv-responses.ts";
 import {
   copyRange,
+  sizeBig,
   sizeDelimited,
   sizeNumber,
+  writeBig,
   writeNumber,
   writeUint32,
 } from "../../wire/protobuf/writer.ts";
@@ -126,7 +128,7 @@ export class EventSender {
       const template = (this.#templates[idSize] ??= this.#newTemplate(watcher.id, size));
       const target = sink.buffer;
       target.set(template, at);
-      if (idSize > 0) writeNumber(target, at + this.#headerSize + 1, watcher.id);
+      if (idSize > 0) writeBig(target, at + this.#headerSize + 1, watcher.id);
     } else {
       this.#write(sink.buffer, at, watcher.id, this.#from, this.#to, /* isFragment */ false);
     }
@@ -161,7 +163,7 @@ export class EventSender {
   }
 
   /** Returns the prepared response as its head followed by views of the encoded events. */
-  #partsFor(id: number, idSize: number): Uint8Array[] {
+  #partsFor(id: bigint, idSize: number): Uint8Array[] {
     const head = new Uint8Array(this.#headerSize + idSize);
     this.#writeHead(head, 0, id, this.#revision, this.#preparedTerm, /* isFragment */ false);
     const parts: Uint8Array[] = [head];
@@ -173,7 +175,7 @@ export class EventSender {
     return parts;
   }
 
-  #newTemplate(id: number, size: number): Uint8Array {
+  #newTemplate(id: bigint, size: number): Uint8Array {
     const template = new Uint8Array(size);
     this.#write(template, 0, id, this.#from, this.#to, /* isFragment */ false);
     return template;
@@ -211,15 +213,15 @@ export class EventSender {
   #writeHead(
     target: Uint8Array,
     at: number,
-    id: number,
+    id: bigint,
     revision: number,
     term: number,
     isFragment: boolean,
   ): number {
     let offset = this.#header.write(target, at, revision, term);
-    if (id !== 0) {
+    if (id !== 0n) {
       target[offset] = WATCH_ID_TAG;
-      offset = writeNumber(target, offset + 1, id);
+      offset = writeBig(target, offset + 1, id);
     }
     if (isFragment) {
       target[offset++] = FRAGMENT_TAG;
@@ -231,7 +233,7 @@ export class EventSender {
   #write(
     target: Uint8Array,
     at: number,
-    id: number,
+    id: bigint,
     from: number,
     to: number,
     isFragment: boolean,
@@ -274,8 +276,8 @@ function responseCost(at: number, sizeBytes: number): number {
   );
 }
 
-function sizeOfId(id: number): number {
-  return id === 0 ? 0 : 1 + sizeNumber(id);
+function sizeOfId(id: bigint): number {
+  return id === 0n ? 0 : 1 + sizeBig(id);
 }
 
 // A batch of events awaiting delivery, stored as parallel arrays that point into the store's

@@ -4,8 +4,10 @@
 // events. Watchers that are up to date (synced) and watchers that are catching up from history
 // (unsynced) use separate `FanOut` instances.
 //
-// A response always contains whole revisions. Small revisions are batched, because one response
-// with 50 events is cheaper for a client than 50 responses.
+// A response always contains whole revisions. As in etcd, a synced watcher normally gets one
+// response per revision, and some clients look only at the first event. History and large
+// deliveries are batched, because one response with 50 events is cheaper for a client than 50
+// responses.
 //
 // A delivery may take several calls to `deliver`. Between those calls, watchers may leave, but none
 // may join and no event may be offered.
@@ -29,6 +31,9 @@ export interface DeliveryGate {
   admit(watcher: Watcher, revision: number): boolean;
 }
 
+/** Whether the events are new changes for synced watchers, or are read from the store. */
+type EventSource = "changes" | "history";
+
 export class FanOut {
   index: WatcherIndex = new WatcherIndex();
   /** True if the last call of `deliver` stopped because a prev_kv must be read from disk. */
@@ -36,6 +41,9 @@ export class FanOut {
   readonly #records: Mvcc["records"];
   readonly #batch: EventBatch;
   readonly #limits: WatchLimits;
+  readonly #source: EventSource;
+  /** The number of responses that the pending events would take if each had its own. */
+  #unbatchedResponseCount = 0;
   /** The groups whose range contains the key in `offer`. The array is reused between calls. */
   readonly #found: WatcherGroup[] = [];
   /** The groups that have pending events. */
@@ -48,7 +56,8 @@ export class FanOut {
   #from = 0;
   #to = 0;
 
-  constructor(mvcc: Mvcc, limits: WatchLimits) {
+  constructor(mvcc: Mvcc, limits: WatchLimits, source: EventSource) {
+    this.#source = source;
     this.#records = mvcc.records;
     this.#batch = new EventBatch(mvcc);
     this.#limits = limits;
@@ -99,6 +108,7 @@ export class FanOut {
         eventIndex = this.#batch.add(revision, key, tombstone, bytes, start, end, previousCache);
       if (group.pendingCount === 0) this.#pendingGroups.push(group);
       group.addPending(eventIndex);
+      this.#unbatchedResponseCount += group.watchers.length;
     }
     return eventIndex >= 0;
   }
@@ -106,22 +116,28 @@ export class FanOut {
   /**
    * Sends pending events until `budget` is exhausted, and returns the remaining budget. The budget
    * is an amount of work, in the units of `WatchLimits.stepBudget`. Call it again until `isEmpty`.
-   * Each response header carries `headerRevision`, or the revision of the response's last event if
-   * `headerRevision` is 0.
+   *
+   * A response's header carries the revision of its last event. If all events up to a later
+   * `throughRevision` have been offered, a watcher's last response carries that one instead.
    */
-  deliver(sender: EventSender, gate: DeliveryGate, headerRevision: number, budget: number): number {
+  deliver(
+    sender: EventSender,
+    gate: DeliveryGate,
+    throughRevision: number,
+    budget: number,
+  ): number {
     const groups = this.#pendingGroups;
     this.needsDisk = false;
     if (groups.length === 0) return budget;
     let remaining = budget;
     while (this.#at < groups.length) {
       const group = groups[this.#at]!;
-      remaining = this.#deliverTo(group, sender, gate, headerRevision, remaining);
+      remaining = this.#deliverTo(group, sender, gate, throughRevision, remaining);
       if (group.pendingCount > 0) return remaining;
       this.#at++;
     }
     this.#pendingGroups = [];
-    this.#at = 0;
+    this.#at = this.#unbatchedResponseCount = 0;
     this.#batch.clear();
     return remaining;
   }
@@ -191,7 +207,7 @@ export class FanOut {
     group: WatcherGroup,
     sender: EventSender,
     gate: DeliveryGate,
-    headerRevision: number,
+    throughRevision: number,
     budget: number,
   ): number {
     const { watchers, pending, pendingCount, wantsPrevious } = group;
@@ -215,7 +231,9 @@ export class FanOut {
         group.unservedCount = watchers.length;
       }
       const to = this.#to;
-      const responseRevision = headerRevision || revisions[pending[to - 1]!]!;
+      const lastRevision = revisions[pending[to - 1]!]!;
+      const responseRevision =
+        to < pendingCount ? lastRevision : Math.max(lastRevision, throughRevision);
       const isShared = watchers.length > 1;
       sender.prepare(batch, offsets, pending, from, to, responseRevision, isShared);
       while (group.unservedCount > 0) {
@@ -256,12 +274,15 @@ export class FanOut {
   /** Encodes whole revisions starting at `from` until a response is full. Returns the end index. */
   #endOfResponse(group: WatcherGroup, from: number): number {
     const { pending, pendingCount, wantsPrevious } = group;
-    const { responseBytes, responseRevisions } = this.#limits;
+    const { responseBytes, responseRevisions, unbatchedResponses } = this.#limits;
+    const isBatched =
+      this.#source === "history" || this.#unbatchedResponseCount > unbatchedResponses;
+    const maxRevisions = isBatched ? responseRevisions : 1;
     const batch = this.#batch;
     let bytes = 0;
     let revisionCount = 0;
     let at = from;
-    while (at < pendingCount && bytes < responseBytes && revisionCount < responseRevisions) {
+    while (at < pendingCount && bytes < responseBytes && revisionCount < maxRevisions) {
       const revision = batch.revisions[pending[at]!]!;
       for (; at < pendingCount && batch.revisions[pending[at]!] === revision; at++) {
         bytes += batch.encode(pending[at]!, wantsPrevious);

@@ -64,7 +64,7 @@ export class SyncedWatchers implements DeliveryGate {
     this.#sender = deps.sender;
     this.#limits = deps.limits;
     this.#hooks = deps.hooks;
-    this.#fanOut = new FanOut(deps.mvcc, deps.limits);
+    this.#fanOut = new FanOut(deps.mvcc, deps.limits, "changes");
   }
 
   /** The number of events that are being delivered or are waiting for the next flush. */
@@ -173,7 +173,7 @@ export class SyncedWatchers implements DeliveryGate {
   step(): void {
     let remaining = this.#limits.stepBudget;
     while (remaining > 0) {
-      remaining = this.#fanOut.deliver(this.#sender, this, /* headerRevision */ 0, remaining);
+      remaining = this.#fanOut.deliver(this.#sender, this, /* throughRevision */ 0, remaining);
       if (!this.#fanOut.isEmpty) return;
       if (this.#firstDroppedRevision === this.#offeredRevision + 1) {
         remaining = this.#unsyncAll(remaining);

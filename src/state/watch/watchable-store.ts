@@ -11,7 +11,7 @@
 // when its stream exceeds its byte budget because the client is not reading.
 //
 // Each watcher receives every matching event exactly once and in revision order, or is canceled
-// because its next revision was compacted. The output queue of each stream is bounded, and events
+// because a compaction may have removed one. The output queue of each stream is bounded, and events
 // for many watchers are delivered in several steps, so watchers never block the applying of Raft
 // entries.
 
@@ -198,7 +198,7 @@ export class WatchableStore {
     // Flush first, because the pending events predate the new watcher.
     this.flush();
     const { startRevision } = options;
-    const id = options.id === 0 ? stream.allocateId() : options.id;
+    const id = options.id === 0n ? stream.allocateId() : options.id;
     assert(!stream.watchers.has(id), "watch ID is already in use", id);
     const watcher = new Watcher(stream, id, options);
     stream.watchers.set(id, watcher);
@@ -210,7 +210,7 @@ export class WatchableStore {
   }
 
   /** Removes a watcher, which receives no further events. Returns false if it does not exist. */
-  cancel(stream: WatchStream, id: number): boolean {
+  cancel(stream: WatchStream, id: bigint): boolean {
     this.flush();
     const watcher = stream.watchers.get(id);
     if (watcher === undefined) return false;

@@ -38,12 +38,12 @@ export interface WatcherOptions {
   /** 0 starts after the current revision. */
   readonly startRevision: number;
   /** 0 assigns an unused ID. */
-  readonly id: number;
+  readonly id: bigint;
 }
 
 export class Watcher {
   readonly stream: WatchStream;
-  readonly id: number;
+  readonly id: bigint;
   /**
    * The watched range, as in `WatcherOptions`. When the watcher joins a group (see `group`), these
    * are replaced by the group's equal strings, so that the range is stored only once.
@@ -77,7 +77,7 @@ export class Watcher {
   group: WatcherGroup | null = null;
   indexInGroup = -1;
 
-  constructor(stream: WatchStream, id: number, options: WatcherOptions) {
+  constructor(stream: WatchStream, id: bigint, options: WatcherOptions) {
     this.stream = stream;
     this.id = id;
     this.from = options.from;
@@ -124,8 +124,8 @@ export type WatchSink = Pick<
 
 export class WatchStream {
   readonly sink: WatchSink;
-  readonly onCompacted: (id: number, compactRevision: number) => void;
-  readonly watchers: Map<number, Watcher> = new Map();
+  readonly onCompacted: (id: bigint, compactRevision: number) => void;
+  readonly watchers: Map<bigint, Watcher> = new Map();
   /** Called if reading history for one of the watchers fails. It must close the stream. */
   onError: (error: unknown) => void = (error) => {
     throw error;
@@ -133,7 +133,7 @@ export class WatchStream {
   isBlocked = false;
   isClosed = false;
   unsyncedCount = 0;
-  #nextId = 0;
+  #nextId = 0n;
 
   constructor(sink: WatchSink, onCompacted: WatchStream["onCompacted"]) {
     this.sink = sink;
@@ -141,7 +141,7 @@ export class WatchStream {
   }
 
   /** Allocates the next unused watch ID, starting at 0. */
-  allocateId(): number {
+  allocateId(): bigint {
     while (this.watchers.has(this.#nextId)) this.#nextId++;
     return this.#nextId++;
   }
@@ -198,6 +198,11 @@ export interface WatchLimits {
   /** Limits the revisions per response, as etcd does, because clients may rely on it. */
   responseRevisions: number;
   /**
+   * A delivery of new changes sends each revision separately if that takes at most this many
+   * responses.
+   */
+  unbatchedResponses: number;
+  /**
    * Unsynced watchers catch up in batches of history, called slices. This is the maximum number of
    * records in a slice. A slice takes about 1 ms, and has no more revisions than one response.
    */
@@ -240,6 +245,8 @@ const BEHIND_BYTES = 2 * MIB;
 const BEHIND_REVISIONS = 200;
 const RESPONSE_BYTES = 256 * KIB;
 const RESPONSE_REVISIONS = 1000;
+/** More responses than this would be followed by a pause; see `pauseMsPerResponse`. */
+const MAX_UNBATCHED_RESPONSES = 200;
 const SLICE_RECORDS = 1000;
 const SLICE_BYTES = MIB;
 const LARGE_REVISION_RECORDS = 4000;
@@ -257,6 +264,7 @@ export function defaultWatchLimits(fragmentBytes: number): WatchLimits {
     behindRevisions: BEHIND_REVISIONS,
     responseBytes: RESPONSE_BYTES,
     responseRevisions: RESPONSE_REVISIONS,
+    unbatchedResponses: MAX_UNBATCHED_RESPONSES,
     sliceRecords: SLICE_RECORDS,
     sliceBytes: SLICE_BYTES,
     largeRevisionRecords: LARGE_REVISION_RECORDS,

@@ -17,7 +17,7 @@ import { encodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
 import { ConfChangeType, EntryType, encodeConfChange } from "../../wire/generated/messages/raft.ts";
 import { Backend } from "../backend.ts";
 import { makeDirectoryDurably, memberPaths } from "../data-dir.ts";
-import { Bucket, MetaKey, revisionBytes } from "../schema.ts";
+import { Bucket, MetaKey, revisionBytes, storedTombstoneSummaryKeys } from "../schema.ts";
 import { RESTORED_PERMISSIONS, writeSnapshot } from "../snapshot/snapshots.ts";
 import type { V2Membership } from "../snapshot/v2-store.ts";
 import type { WalEntry } from "../wal/record.ts";
@@ -178,8 +178,9 @@ export function startAtRevision(backend: Backend, log: Logger, revision: number)
   backend.reserveRecord(revision, /* sub */ 0, /* tombstone */ false, /* valueBytes */ 0);
   log.info("marking revision compacted", { revision });
   backend.put(Bucket.meta, MetaKey.scheduledCompactRev, revisionBytes(revision, 0));
-  // Delete this key, so that the new compact revision is treated as if a client had requested it.
-  backend.delete(Bucket.meta, MetaKey.clientCompactRev);
+  // Delete these keys, so that the new compact revision is treated as if a client had requested it.
+  const summaryKeys = storedTombstoneSummaryKeys((key) => backend.get(Bucket.meta, key));
+  for (const key of [MetaKey.clientCompactRev, ...summaryKeys]) backend.delete(Bucket.meta, key);
 }
 
 /** Writes the WAL and the `.snap` file. */

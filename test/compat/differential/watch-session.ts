@@ -20,7 +20,7 @@ const SETTLE_ATTEMPTS = 20;
 
 export class WatchSession {
   /** Received events by watch id. The order between watchers of one stream is not defined. */
-  readonly received: Map<number, string[]> = new Map();
+  readonly received: Map<bigint, string[]> = new Map();
   readonly #client: Client;
   readonly #stream: MessageStream<WatchRequestInit, WatchResponse>;
   readonly #ended: Promise<void>;

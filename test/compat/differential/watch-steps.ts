@@ -27,7 +27,7 @@ export type WatchStep =
   | { readonly kind: "control"; readonly request: WatchRequestInit };
 type CreateRequest = Exclude<WatchRequestInit["createRequest"], Uint8Array | undefined>;
 
-const ids = [0, 0, 0, 0, 1, 2, 3, 7, -1, -5];
+const ids = [0n, 0n, 0n, 0n, 1n, 2n, 3n, 7n, -1n, -5n, 2n ** 60n + 1n];
 
 const create = fc.record({
   key,

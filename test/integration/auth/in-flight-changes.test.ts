@@ -340,7 +340,7 @@ test("a burst of watch requests is queued while the stream is being authorized",
   const call = new FakeStream(() => void responses++, fixture.metadata("ann"));
   const stream = served.open(Watch.Watch, call);
   const create = encodeWatchRequest({ createRequest: { key: bytes("s") } });
-  const cancel = encodeWatchRequest({ cancelRequest: { watchId: 1 } });
+  const cancel = encodeWatchRequest({ cancelRequest: { watchId: 1n } });
   for (const request of [create, ...Array(3000).fill(cancel), create]) {
     stream.onMessage(request, 0, request.length);
   }

@@ -27,6 +27,7 @@ import {
   ALL_BUCKETS,
   Bucket,
   isTombstoneJournalKey,
+  isTombstoneSummaryKey,
   MetaKey,
 } from "../../../src/storage/schema.ts";
 import { identityFlags } from "../../support/member-process.ts";
@@ -228,7 +229,10 @@ for (const name of fixtureNames) {
       const known = Object.values(MetaKey).map((key) => latin1(key));
       backend.forEach(Bucket.meta, (keyBytes) => {
         const key = latin1(keyBytes);
-        assert.ok(known.includes(key) || isTombstoneJournalKey(key), `${key} is ignored`);
+        assert.ok(
+          known.includes(key) || isTombstoneJournalKey(key) || isTombstoneSummaryKey(key),
+          `${key} is ignored`,
+        );
       });
       const members = new Members(backend, { maxLearners: 1, serverVersion: ETCD_VERSION });
       members.restore();

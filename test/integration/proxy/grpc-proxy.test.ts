@@ -213,7 +213,7 @@ test("a slow watcher is detached from its group and misses no events", async () 
   }
   const seenBy = (received: readonly WatchResponse[], id: number): number[] =>
     received
-      .filter(({ watchId }) => watchId === id)
+      .filter(({ watchId }) => watchId === BigInt(id))
       .flatMap(({ events }) => events.map(({ kv }) => kv!.modRevision));
   await until(() => seenBy(fast, 1).length === 20);
   assert.ok(slowCall.queuedBytes < 2 << 20);
@@ -233,28 +233,28 @@ test("a watch stream reports progress and rejects the same requests as a member"
   const stream = await client.watch.watch();
   const next = async () => (await stream.next())!;
   stream.send({ createRequest: { key: bytes("a") } });
-  stream.send({ createRequest: { key: bytes("b"), watchId: 7 } });
-  stream.send({ createRequest: { key: bytes("b"), watchId: 7 } });
+  stream.send({ createRequest: { key: bytes("b"), watchId: 7n } });
+  stream.send({ createRequest: { key: bytes("b"), watchId: 7n } });
   stream.send({ createRequest: { key: bytes("b"), rangeEnd: bytes("a") } });
   stream.send({ createRequest: { key: bytes("c") } });
   const created = [await next(), await next(), await next(), await next(), await next()];
   assert.deepEqual(
     created.map(({ watchId, cancelReason }) => [watchId, cancelReason]),
     [
-      [0, ""],
-      [7, ""],
-      [-1, "mvcc: duplicate watch ID provided on the WatchStream"],
-      [-1, "mvcc: watcher range is empty"],
-      [1, ""],
+      [0n, ""],
+      [7n, ""],
+      [-1n, "mvcc: duplicate watch ID provided on the WatchStream"],
+      [-1n, "mvcc: watcher range is empty"],
+      [1n, ""],
     ],
   );
   const { header } = await client.kv.put({ key: bytes("b"), value: bytes("1") });
   const change = await next();
-  assert.deepEqual([change.watchId, text(change.events[0]!.kv!.key)], [7, "b"]);
+  assert.deepEqual([change.watchId, text(change.events[0]!.kv!.key)], [7n, "b"]);
   stream.send({ progressRequest: {} });
   const progress = await next();
-  assert.deepEqual([progress.watchId, progress.header!.revision], [-1, header!.revision]);
-  stream.send({ cancelRequest: { watchId: 7 } });
+  assert.deepEqual([progress.watchId, progress.header!.revision], [-1n, header!.revision]);
+  stream.send({ cancelRequest: { watchId: 7n } });
   assert.deepEqual([(await next()).canceled, stream.cancel()], [true, undefined]);
 });
 
@@ -470,8 +470,8 @@ test("a canceled watcher does not block progress notifications", async () => {
   stream.send({ createRequest: { key: bytes("stays") } });
   stream.send({ createRequest: { key: bytes("goes") } });
   stream.send({ progressRequest: {} });
-  stream.send({ cancelRequest: { watchId: 1 } });
-  while ((await stream.next())!.watchId !== -1);
+  stream.send({ cancelRequest: { watchId: 1n } });
+  while ((await stream.next())!.watchId !== -1n);
   stream.cancel();
 });
 
@@ -502,7 +502,7 @@ test("thousands of pipelined watch requests do not end the stream", async () => 
   const stream = await client.watch.watch();
   const count = 1500;
   for (let n = 0; n <= count; n++) stream.send({ createRequest: { key: bytes("burst") } });
-  for (let watchId = 1; watchId <= count; watchId++) stream.send({ cancelRequest: { watchId } });
+  for (let watchId = 1n; watchId <= count; watchId++) stream.send({ cancelRequest: { watchId } });
   for (let canceled = 0; canceled < count; ) if ((await stream.next())!.canceled) canceled++;
   await client.kv.put({ key: bytes("burst"), value: bytes("1") });
   assert.equal((await stream.next())!.events.length, 1);

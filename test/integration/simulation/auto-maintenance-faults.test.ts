@@ -140,7 +140,7 @@ function stalledWatcher(member: Member) {
   const stream = member.watch.openStream(sink, () => {
     watcher.isCanceled = true;
   });
-  member.watch.create(stream, { from: "", to: undefined, flags: 0, startRevision: 0, id: 0 });
+  member.watch.create(stream, { from: "", to: undefined, flags: 0, startRevision: 0, id: 0n });
   sink.queuedBytes = 1e9;
   return watcher;
 }

@@ -52,7 +52,7 @@ function watchFrom(member: Member, startRevision: number) {
     state.isCanceled = true;
   });
   const all = { from: "", to: undefined };
-  member.watch.create(stream, { ...all, flags: 0, startRevision, id: 0 });
+  member.watch.create(stream, { ...all, flags: 0, startRevision, id: 0n });
   return { state, sink };
 }
 

@@ -57,7 +57,10 @@ class PullCall extends FakeUnary {
     this.source = source;
     this.sizeBytes = sizeBytes;
     this.isCanceled = true;
-    return { abort: () => (this.isAborted = true) };
+    return {
+      abort: () => (this.isAborted = true),
+      failAfterMessage: (error) => (this.error = error),
+    };
   }
 
   /** Simulates a client that reads up to `maxBytes`. Returns true if there is more. */
@@ -313,6 +316,26 @@ test("aborting a slow reader ends its response and releases its pin", () => {
   member.member.mvcc.pins.abortReaders();
   assert.ok(call.isAborted);
   assert.equal(member.member.mvcc.pins.count, 0);
+});
+
+test("a half-sent response that loses its revision is padded to its size, and then fails", () => {
+  const member = filledMember(3000, [300]);
+  const readers = [1000, 1001].map((chunkBytes) => ({ chunkBytes, call: new PullCall() }));
+  for (const { call } of readers) {
+    startRange(member, all, call);
+    member.world.runUntil(() => call.source !== undefined, 60_000);
+    assert.ok(call.take(1000) && call.take(1000));
+  }
+  const { mvcc } = member.member;
+  member.complete(Paths.KV.DeleteRange, encodeDeleteRangeRequest(all));
+  member.complete(Paths.KV.Compact, encodeCompactionRequest({ revision: mvcc.currentRevision }));
+  mvcc.pins.abortReaders();
+  assert.equal(mvcc.pins.count, 0);
+  for (const { chunkBytes, call } of readers) {
+    while (call.take(chunkBytes));
+    assert.deepEqual([call.error, call.isAborted], [Errors.Compacted, false]);
+    assert.ok(decodeRangeResponse(call.response!).more, "the message looks like a whole result");
+  }
 });
 
 /** Merges the chunks that a stream has sent. */

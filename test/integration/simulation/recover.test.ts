@@ -66,7 +66,7 @@ test("a watch that resumes on a recovered standby is canceled, and misses nothin
     compactRevision = plan.newRevision;
   });
   const all = { from: "", to: undefined };
-  standby.watch.create(stream, { ...all, flags: 0, startRevision: seen + 1, id: 0 });
+  standby.watch.create(stream, { ...all, flags: 0, startRevision: seen + 1, id: 0n });
   assert.ok(cluster.until(() => compactRevision === plan.newRevision));
 
   // The bump is not in the log, so a new member has to get it with a snapshot.

@@ -25,7 +25,7 @@ class Reader {
   constructor(member: Member, startRevision = member.status.revision + 1) {
     this.revision = startRevision - 1;
     const stream = member.watch.openStream(this.sink, () => assert.fail("compacted"));
-    const options = { from: "", to: undefined, flags: WatchFlag.PrevKv, id: 0 };
+    const options = { from: "", to: undefined, flags: WatchFlag.PrevKv, id: 0n };
     member.watch.create(stream, { ...options, startRevision });
   }
 
@@ -179,7 +179,7 @@ test("watchers that are too numerous to keep up leave writes half of the time", 
   const aloneMs = load.write(1000);
   for (let count = 0; count < 1000; count++) {
     const stream = watch.openStream(sink, () => assert.fail("compacted"));
-    watch.create(stream, { from: "", to: undefined, flags: 0, startRevision: 0, id: 0 });
+    watch.create(stream, { from: "", to: undefined, flags: 0, startRevision: 0, id: 0n });
   }
   const watchedMs = load.write(1000);
   assert.ok(watch.isBehind);

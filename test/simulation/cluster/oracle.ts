@@ -115,6 +115,11 @@ export class Oracle {
     return this.#auth.authStore;
   }
 
+  /** Reads below this revision fail. Auto-maintenance may have compacted further. */
+  get clientCompactRevision(): number {
+    return this.#clientCompactRevision ?? this.model.compactRevision;
+  }
+
   get revision(): number {
     return this.model.revision;
   }
@@ -281,7 +286,7 @@ export class Oracle {
     autoMaintenance,
   }: ReturnType<typeof decodeCompactionEntry>): RpcError | null {
     const { model } = this;
-    const requested = this.#clientCompactRevision ?? model.compactRevision;
+    const requested = this.clientCompactRevision;
     const isAutoCompacted =
       !autoMaintenance && revision > requested && revision <= model.compactRevision;
     const error = isAutoCompacted ? null : model.compact(revision);

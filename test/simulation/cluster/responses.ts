@@ -47,6 +47,7 @@ export interface SentRequest {
   /** The highest revision that any member had applied when the request was sent. */
   readonly revisionBefore: number;
   readonly indexBefore: number;
+  /** The highest revision that a client had compacted. */
   readonly compactRevisionBefore: number;
   /** The id of its log entry; undefined if the request was not proposed. */
   requestId: string | undefined;
@@ -267,11 +268,13 @@ function checkRangeError(
   const { revision, serializable } = request;
   const isKnown = DETERMINISTIC_ERRORS.has(error);
   require(isKnown, "errors match the model", () => `${sent.name}: ${error.message}`);
+  // A list at the current revision fails too, if its client is slower than a compaction for space.
+  const oldestRevision = revision || sent.revisionBefore;
   const isFuture = error === Errors.FutureRev;
   const isExpected = isFuture
     ? serializable || revision > sent.revisionBefore
-    : error === Errors.Compacted && revision < oracle.model.compactRevision;
-  require(isExpected && revision > 0, "errors match the model", () => {
+    : error === Errors.Compacted && oldestRevision < oracle.model.compactRevision;
+  require(isExpected && (revision > 0 || !isFuture), "errors match the model", () => {
     return `${sent.name} at revision ${revision}: ${error.message}`;
   });
 }

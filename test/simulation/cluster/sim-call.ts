@@ -43,6 +43,7 @@ export class SlowCall extends SimCall {
   readonly #whenReadable: (task: () => void) => void;
   #source: ResponseSource | undefined;
   #receivedBytes = 0;
+  #errorAfterMessage: RpcError | undefined;
 
   /** `whenReadable` calls its argument once the client accepts another chunk. */
   constructor(done: OnResponse, commonName: string, whenReadable: (task: () => void) => void) {
@@ -60,7 +61,10 @@ export class SlowCall extends SimCall {
       // The client sees a broken stream, and retries as it does after a timeout.
       this.fail(Errors.Timeout);
     };
-    return { abort };
+    const failAfterMessage = (error: RpcError): void => {
+      this.#errorAfterMessage = error;
+    };
+    return { abort, failAfterMessage };
   }
 
   override disconnect(): void {
@@ -82,7 +86,8 @@ export class SlowCall extends SimCall {
     const readNext = (): void => this.#whenReadable(this.#read);
     if (remainingBytes === 0) {
       this.#closeSource();
-      this.send();
+      if (this.#errorAfterMessage === undefined) this.send();
+      else this.fail(this.#errorAfterMessage);
     } else if (chunk.length === 0 && source.whenReady !== undefined) source.whenReady(readNext);
     else readNext();
   };

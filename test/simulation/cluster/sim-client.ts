@@ -74,7 +74,7 @@ export class SimClient {
       sentAtMs: schedule.nowMs,
       revisionBefore: oracle.revision,
       indexBefore: oracle.index,
-      compactRevisionBefore: oracle.model.compactRevision,
+      compactRevisionBefore: oracle.clientCompactRevision,
       requestId: undefined,
     };
     this.lastSent = sent;

@@ -152,7 +152,7 @@ export class ArchiveFeature implements Feature {
         history.set(kv!.modRevision, revision);
       }
     });
-    const all = { from: "", to: undefined, flags: 0, startRevision: 0, id: 0 };
+    const all = { from: "", to: undefined, flags: 0, startRevision: 0, id: 0n };
     member.watch.create(
       member.watch.openStream(sink, () => {}),
       all,

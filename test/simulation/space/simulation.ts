@@ -312,7 +312,7 @@ class SpaceSimulation {
       this.#watcher = undefined;
     });
     const range = { from: "", to: undefined };
-    member.watch.create(stream, { ...range, flags: WatchFlag.PrevKv, startRevision: 0, id: 0 });
+    member.watch.create(stream, { ...range, flags: WatchFlag.PrevKv, startRevision: 0, id: 0n });
     this.#watcher = { member, sink };
   }
 

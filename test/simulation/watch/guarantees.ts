@@ -23,7 +23,8 @@ export interface WatchRecord {
   readonly received: Received[];
   /** The store's revision when the request was sent. */
   readonly revisionAtCreate: number;
-  readonly compactRevisionAtCreate: number;
+  /** The revision below which watches failed at that time, whether or not their range was quiet. */
+  readonly floorRevisionAtCreate: number;
   /** The watcher had enough time to receive all events up to this revision. 0 skips that check. */
   completeThrough: number;
 }
@@ -129,8 +130,8 @@ const resumable: Check = ({ record, events, start, known }) => {
 };
 
 /**
- * All events up to a progress notification's revision were sent before it. The header of a response
- * with events may be ahead of them during catch-up, but never behind.
+ * A client can resume after the revision in any header: all events up to it have been sent, and no
+ * later ones. etcd promises that only for progress notifications.
  */
 const bookmarkable: Check = ({ record, events, start, known }) => {
   let sent = 0;
@@ -140,8 +141,8 @@ const bookmarkable: Check = ({ record, events, start, known }) => {
     const { revision } = response.header!;
     const last = response.events.at(-1)?.kv?.modRevision;
     if (last !== undefined && revision < last) return `header ${revision} is behind event ${last}`;
-    const due = known.countWantedBy(record.request, start, last ?? revision);
-    if (sent < due) return `${last ?? revision} is promised after ${sent} of ${due} events`;
+    const due = known.countWantedBy(record.request, start, revision);
+    if (sent < due) return `${revision} is promised after ${sent} of ${due} events`;
     const isProgress = last === undefined;
     if (isProgress && revision < start - 1) return `progress ${revision} before the start`;
     if (isProgress && sent > due) return `progress ${revision} arrived after later events`;
@@ -184,8 +185,7 @@ const compactionReported: Check = ({ record, events, start }) => {
       return `canceled at ${compactRevision} although it started at ${start}`;
     return last >= compactRevision ? `canceled at ${compactRevision} after ${last}` : undefined;
   }
-  const startsCompacted =
-    record.request.startRevision > 0 && start < record.compactRevisionAtCreate;
+  const startsCompacted = record.request.startRevision > 0 && start < record.floorRevisionAtCreate;
   if (!startsCompacted) return undefined;
   if (last >= start) return `got ${last} although ${start} was compacted`;
   return record.completeThrough > 0
@@ -198,8 +198,8 @@ const protocol: Check = ({ record: { received, request } }) => {
   for (const [at, { response }] of received.entries()) {
     if (response.created !== (at === 0)) return `response ${at} has created=${response.created}`;
     if (response.canceled && at < received.length - 1) return "got a response after cancellation";
-    const isOwn = request.watchId === 0 || response.watchId === request.watchId;
-    if (!isOwn && response.watchId !== -1) return `the id is ${response.watchId}`;
+    const isOwn = request.watchId === 0n || response.watchId === request.watchId;
+    if (!isOwn && response.watchId !== -1n) return `the id is ${response.watchId}`;
   }
   return undefined;
 };

@@ -11,7 +11,9 @@ export const text = (bytes: Uint8Array): string => Buffer.from(bytes).toString("
 
 export const nameOf = (revision: number, key: string): string => `${key}@${revision}`;
 
-export function rangeMatcher(request: WatchCreateRequest): (key: string) => boolean {
+export function rangeMatcher(
+  request: Pick<WatchCreateRequest, "key" | "rangeEnd">,
+): (key: string) => boolean {
   const from = request.key.length === 0 ? "\0" : text(request.key);
   if (request.rangeEnd.length === 0) return (key) => key === from;
   const to = text(request.rangeEnd);

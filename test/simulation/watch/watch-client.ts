@@ -20,8 +20,9 @@ export class ClientWatch implements WatchRecord {
   readonly received: WatchRecord["received"] = [];
   readonly revisionAtCreate: number;
   readonly compactRevisionAtCreate: number;
+  readonly floorRevisionAtCreate: number;
   completeThrough = 0;
-  id: number | undefined;
+  id: bigint | undefined;
   /** The revision from which a new watcher would continue. */
   nextRevision: number;
 
@@ -29,6 +30,7 @@ export class ClientWatch implements WatchRecord {
     this.request = request;
     this.revisionAtCreate = member.status.revision;
     this.compactRevisionAtCreate = member.mvcc.compactRevision;
+    this.floorRevisionAtCreate = member.mvcc.tombstoneSummary.floorRevision;
     this.nextRevision = request.startRevision;
   }
 
@@ -52,7 +54,7 @@ export class ClientWatch implements WatchRecord {
 export class WatchClient {
   readonly call: FakeStream;
   /** Watchers that were requested and have not ended, by id. */
-  readonly live: Map<number, ClientWatch> = new Map();
+  readonly live: Map<bigint, ClientWatch> = new Map();
   readonly member: Member;
   readonly #handler: StreamHandler;
   readonly #pendingCreates: ClientWatch[] = [];
@@ -74,7 +76,7 @@ export class WatchClient {
     return watch;
   }
 
-  cancel(id: number): void {
+  cancel(id: bigint): void {
     this.send({ cancelRequest: { watchId: id } });
   }
 
@@ -103,7 +105,7 @@ export class WatchClient {
       watch.id = response.watchId;
       assert.ok(!this.live.has(watch.id), `duplicate watch ID ${watch.id}`);
       this.live.set(watch.id, watch);
-    } else if (response.watchId === -1) {
+    } else if (response.watchId === -1n) {
       for (const watch of this.live.values()) watch.receive(response, compactRevision);
     } else {
       const watch = this.live.get(response.watchId);

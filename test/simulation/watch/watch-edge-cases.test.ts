@@ -12,7 +12,13 @@ import {
   decodeCompactionResponse,
   encodeCompactionRequest,
 } from "../../../src/wire/generated/messages/rpc-txn.ts";
-import type { WatchResponse } from "../../../src/wire/generated/messages/rpc-watch.ts";
+import {
+  decodeWatchResponse,
+  encodeWatchRequest,
+  type WatchResponse,
+} from "../../../src/wire/generated/messages/rpc-watch.ts";
+import { Paths } from "../../../src/wire/generated/services.ts";
+import { FakeStream } from "../../support/fake-call.ts";
 import type { MemberApi } from "../member-api.ts";
 import { startSingleMember } from "../test-cluster.ts";
 import { WatchClient } from "./watch-client.ts";
@@ -75,6 +81,49 @@ test("a watcher of a compacted revision is canceled with the compact revision", 
   assert.deepEqual(revisions(available.received), [4, 5, 6]);
 });
 
+test("as in etcd, a client gets a response when it cancels a compacted watcher", () => {
+  const member = startSingleMember();
+  for (let i = 0; i < 5; i++) put(member);
+  member.complete(Paths.KV.Compact, encodeCompactionRequest({ revision: 4 }));
+  const canceled: boolean[] = [];
+  const call = new FakeStream((message) => canceled.push(decodeWatchResponse(message).canceled));
+  const handler = member.open(Paths.Watch.Watch, call);
+  const cancelRequest = { watchId: 0n };
+  for (const request of [
+    { createRequest: { key, startRevision: 3 } },
+    { cancelRequest },
+    { cancelRequest },
+  ]) {
+    const message = encodeWatchRequest(request);
+    handler.onMessage(message, 0, message.length);
+    member.world.runFor(100);
+  }
+  assert.deepEqual(canceled, [false, true, true]);
+});
+
+test("watch IDs above 2^53 are exact, because a client may use a time in nanoseconds", () => {
+  const member = startSingleMember();
+  const stream = client(member);
+  const ids = [1_799_000_000_000_000_001n, 1_799_000_000_000_000_002n];
+  const watches = ids.map((watchId) => stream.watch({ key, watchId }));
+  const revision = put(member);
+  member.world.runFor(100);
+  assert.deepEqual(
+    watches.map(({ id }) => id),
+    ids,
+  );
+  for (const { received } of watches) assert.deepEqual(revisions(received), [revision]);
+});
+
+test("a synced watcher gets one response per revision, even if they were committed together", () => {
+  const member = startSingleMember();
+  const watch = client(member).watch({ key });
+  for (let i = 0; i < 20; i++) member.call(Paths.KV.Put, encodePutRequest({ key }));
+  member.world.runFor(100);
+  const eventCounts = watch.received.slice(1).map(({ response }) => response.events.length);
+  assert.deepEqual(eventCounts, Array(20).fill(1));
+});
+
 test("a watcher of a future revision gets no earlier events", () => {
   const member = startSingleMember();
   const watch = client(member).watch({ key, startRevision: 5 });
@@ -91,7 +140,7 @@ test("a stream reports progress only once all its watchers have reached their st
     stream.requestProgress();
     member.world.runFor(100);
     const last = now.received.at(-1)!.response;
-    return last.watchId === -1 && last.events.length === 0;
+    return last.watchId === -1n && last.events.length === 0;
   };
   assert.ok(!isNotified());
   put(member);
@@ -129,15 +178,15 @@ test("one stream can have 10,000 watchers with distinct IDs", () => {
 test("an invalid watcher gets one response with both created and canceled set, as in etcd", () => {
   const member = startSingleMember();
   const stream = client(member);
-  const first = stream.watch({ key, watchId: 7 });
+  const first = stream.watch({ key, watchId: 7n });
   const rejected = [
-    stream.watch({ key, watchId: 7 }),
+    stream.watch({ key, watchId: 7n }),
     stream.watch({ key: bytes("b"), rangeEnd: bytes("a") }),
     stream.watch({ key, startRevision: -1 }),
   ].map(({ received }) => received[0]!.response);
   assert.deepEqual(
     rejected.map(({ created, canceled, watchId }) => [created, canceled, watchId]),
-    Array(3).fill([true, true, -1]),
+    Array(3).fill([true, true, -1n]),
   );
   assert.deepEqual(
     rejected.map(({ cancelReason }) => cancelReason),
@@ -151,18 +200,28 @@ test("an invalid watcher gets one response with both created and canceled set, a
   member.world.runFor(100);
   assert.deepEqual(revisions(first.received), [revision]);
   // Canceling an unknown ID has no effect, and a canceled ID may be reused.
-  stream.cancel(99);
-  stream.cancel(7);
-  assert.equal(stream.watch({ key, watchId: 7 }).id, 7);
+  stream.cancel(99n);
+  stream.cancel(7n);
+  assert.equal(stream.watch({ key, watchId: 7n }).id, 7n);
 });
 
-test("catch-up responses carry the store's current revision, as in etcd", () => {
+test("a client that resumes after the revision in each header misses no event", () => {
   const member = startSingleMember();
-  let current = 0;
-  for (let i = 0; i < 1100; i++) current = put(member);
-  const watch = client(member).watch({ key, startRevision: 1 });
-  member.world.runFor(1000);
-  const responses = watch.received.filter(({ response }) => response.events.length > 0);
-  assert.ok(responses.length > 1);
-  for (const { response } of responses) assert.equal(response.header?.revision, current);
+  const written = [put(member)];
+  const other = encodePutRequest({ key: bytes("other") });
+  for (let i = 0; i < 1200; i++) member.call(Paths.KV.Put, other);
+  for (let i = 0; i < 10; i++) written.push(put(member, new Uint8Array(100_000)));
+  const current = member.invoke(Paths.KV.Put, other, decodePutResponse).header!.revision;
+  const seen: number[] = [];
+  const headers: number[] = [];
+  for (let startRevision = 1; startRevision <= current; startRevision = headers.at(-1)! + 1) {
+    const watch = client(member).watch({ key, startRevision });
+    member.world.runFor(1000);
+    const first = watch.received[1]!;
+    seen.push(...revisions([first]));
+    headers.push(first.response.header!.revision);
+  }
+  assert.deepEqual(seen, written);
+  assert.ok(headers.length > 2, "the backlog was not split by both of its limits");
+  assert.equal(headers.at(-1), current, "as in etcd, the last header has the current revision");
 });

@@ -152,8 +152,10 @@ async function planAndApply(
 async function openKeyspace(session: CtlSession, kv: Kv, prefix: Uint8Array): Promise<Keyspace> {
   // etcd rejects an empty key, so an empty prefix starts at the smallest key, "\0".
   const range = { key: prefix.length > 0 ? prefix : SMALLEST_KEY, rangeEnd: prefixEnd(prefix) };
-  // Reads a single key, and thus fails if `revision` cannot be read. 0 means the current revision.
-  const probe = (revision: number) => kv.range({ key: range.key, revision }, session.callOptions);
+  // Fails if the range cannot be read at `revision`. 0 means the current revision. A single key
+  // would not show that, because a quiet key stays readable below an automatic compaction.
+  const probe = (revision: number) =>
+    kv.range({ ...range, revision, countOnly: true }, session.longRunningOptions);
   return {
     range,
     baseRevision: (await probe(0)).header!.revision,
