@@ -17,6 +17,8 @@ import { TestCluster } from "../../simulation/test-cluster.ts";
 /** A day's load is compressed into four hours, because idle time is slow to simulate. */
 const DAY_MS = 4 * 3600_000;
 const MIB = 1024 ** 2;
+/** The pages for the summary of the 42 deleted keys, which is neither live data nor history. */
+const SUMMARY_BYTES = 8192;
 const isVerbose = process.env["AUTO_MAINTENANCE_VERBOSE"] === "1";
 
 /** Coarse ticks, because a month of heartbeats would take most of the CPU time. */
@@ -117,7 +119,7 @@ export class GrowthWorkload {
       const file = member.backend.sizeBytes;
       this.maxFileBytes = Math.max(this.maxFileBytes, file);
       // A few free pages always remain, and auto-maintenance does not defragment for a small gain.
-      const slackBytes = OPTIONS.quotaBackendBytes! / 256 + 64 * 1024;
+      const slackBytes = OPTIONS.quotaBackendBytes! / 256 + 64 * 1024 + SUMMARY_BYTES;
       const ratio = (file - slackBytes) / dataBytes;
       this.maxRatio = Math.max(this.maxRatio, ratio);
     }

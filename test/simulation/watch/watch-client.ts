@@ -58,6 +58,8 @@ export class WatchClient {
   readonly member: Member;
   readonly #handler: StreamHandler;
   readonly #pendingCreates: ClientWatch[] = [];
+  /** As in etcd, these are canceled a second time if the client's own request was under way. */
+  readonly #compactedIds = new Set<bigint>();
 
   constructor(member: Member, methods: MethodTable) {
     this.member = member;
@@ -107,11 +109,12 @@ export class WatchClient {
       this.live.set(watch.id, watch);
     } else if (response.watchId === -1n) {
       for (const watch of this.live.values()) watch.receive(response, compactRevision);
-    } else {
+    } else if (!(response.canceled && this.#compactedIds.delete(response.watchId))) {
       const watch = this.live.get(response.watchId);
       assert.ok(watch !== undefined, `a response for unknown watch ID ${response.watchId}`);
       watch.receive(response, compactRevision);
       if (response.canceled) this.live.delete(response.watchId);
+      if (response.compactRevision > 0) this.#compactedIds.add(response.watchId);
     }
   }
 }
