@@ -12,7 +12,7 @@ import { stockBinaries } from "../../tools/stock.ts";
 import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { freePorts } from "../support/ports.ts";
 import { temporaryDirectory } from "../support/temporary-directory.ts";
-import { until } from "../support/until.ts";
+import { atIntervals, until } from "../support/until.ts";
 
 const root = temporaryDirectory("quiet");
 const FLAGS = ["--quota-backend-bytes", "32000000"];
@@ -45,13 +45,18 @@ test("an idle watch resumes after an automatic compaction and a restart", async 
   const [dataDir, ports] = [join(root, "watch"), await freePorts()];
   const first = await MemberProcess.start(OUR_ETCD, dataDir, ports, FLAGS);
   await first.client.kv.put({ key: bytes("/db/leader"), value: bytes("one") });
-  const watch = etcdctl(t, first.endpoint, "watch", "/db/leader", "--rev", "1");
-  await until(() => watch.out.includes("one"));
+  const watch = etcdctl(t, first.endpoint, "watch", "/db/leader");
+  const metrics = async () => (await fetch(`http://${first.endpoint}/metrics`)).text();
+  await until(
+    async () => /^etcd_debugging_mvcc_watcher_total 1$/m.test(await metrics()),
+    atIntervals,
+  );
   await floodUntilCompacted(first.client, bytes("/db/status"));
   await first.stop();
   const second = await MemberProcess.start(OUR_ETCD, dataDir, ports, FLAGS);
   await second.client.kv.put({ key: bytes("/db/leader"), value: bytes("two") });
   await until(() => watch.out.includes("two") || /compacted/.test(watch.err));
+  // The client resumes at the revision of the first put, so etcd would send that event too.
   assert.equal(watch.out, "PUT\n/db/leader\none\nPUT\n/db/leader\ntwo\n");
   await second.stop();
 });

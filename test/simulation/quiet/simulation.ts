@@ -289,7 +289,6 @@ export class QuietSimulation {
 
   /** Checks that a rejection had a reason: an event in [from, through], or a full summary. */
   #requireEvent(name: string, keys: Keys, from: number, through: number): void {
-    assert.ok(from <= through, `${name} failed, but is not compacted`);
     const deleted = new Set(this.#changes.filter(({ kv }) => !kv).map(({ key }) => key));
     const isLong = (key: string): boolean => key.length >= MAX_SUMMARY_KEY_BYTES;
     if (deleted.size > MAX_SUMMARY_INTERVAL_COUNT || [...deleted].some(isLong)) return;
@@ -306,9 +305,17 @@ export class QuietSimulation {
     // A client that stops reading falls behind at once, and compactions then overtake it.
     member.watch.limits.maxStreamBytes = 1;
     client.call.readsImmediately = this.#random.oneIn(2);
-    const startRevision = this.#pastRevision(40);
+    const keys = this.#drawKeys();
+    const isInRange = rangeMatcher(keys);
+    // Go clients often resume at the last change of their range.
+    const lastChange = this.#changes.findLast(({ key }) => isInRange(key))?.revision ?? 1;
+    const startRevision = this.#random.pick([
+      lastChange,
+      this.#pastRevision(40),
+      this.#pastRevision(40),
+    ]);
     const watch = client.watch({
-      ...this.#drawKeys(),
+      ...keys,
       startRevision,
       prevKv: this.#random.oneIn(2),
     });
@@ -346,8 +353,13 @@ export class QuietSimulation {
     const compactRevision = received.at(-1)?.response.compactRevision ?? 0;
     if (compactRevision > 0) {
       this.#tally.compactedWatches++;
-      if (nextRevision >= this.#clientRevision)
-        this.#requireEvent(name, request, nextRevision, compactRevision);
+      // The puts of the next revision are still there if they are the range's last change.
+      const isInRange = rangeMatcher(request);
+      const needsRemoved = this.#changes.some(({ revision, key, kv, previous }) => {
+        return revision === nextRevision && isInRange(key) && (!kv || (prevKv && previous));
+      });
+      if (nextRevision >= this.#clientRevision && !needsRemoved)
+        this.#requireEvent(name, request, nextRevision + 1, compactRevision);
     } else if (completeThrough > 0) {
       assert.ok(startRevision >= floor, `${name} ignores a client's compaction`);
       if (startRevision < watch.compactRevisionAtCreate) this.#tally.quietWatches++;
@@ -356,7 +368,9 @@ export class QuietSimulation {
     // watch starts at the compact revision.
     for (const event of prevKv ? events : []) {
       const { key, modRevision } = event.kv!;
-      if (modRevision === startRevision || modRevision <= this.#clientRevision) continue;
+      const isStart =
+        modRevision === startRevision && startRevision >= watch.compactRevisionAtCreate;
+      if (isStart || modRevision <= this.#clientRevision) continue;
       const { previous } = known.find(`${Buffer.from(key).toString("latin1")}@${modRevision}`)!;
       assert.equal(
         event.prevKv?.modRevision,
