@@ -133,9 +133,10 @@ function reportOf(
     const report = reports.get(id);
     const link = `etcd_network_active_peers{Local="${idText(reporterId)}",Remote="${idText(id)}"}`;
     // A member that this client cannot reach may still be connected to its peers, and vice versa.
+    // etcd counts a peer twice if it contacted the peer before it had applied the peer's addition.
     const reachable =
       id === reporterId ||
-      (metrics === "" ? report !== undefined : metricValue(metrics, link) === 1);
+      (metrics === "" ? report !== undefined : (metricValue(metrics, link) ?? 0) > 0);
     const error = others.find(({ endpoint }) =>
       clientURLs.some((url) => isSameEndpoint(url, endpoint)),
     )?.failure?.message;
