@@ -440,7 +440,7 @@ function refineNoQuorum(
     details: [
       ...problem.details,
       problem.runbook === "quorum-loss"
-        ? `${listOf(names)} may be down, or still serving behind a network partition. Confirm that they are stopped before you run "etcdutl recover".`
+        ? `${listOf(names)} may be down, or still serving behind a network partition. If they are stopped, start them. Run "etcdutl recover" only if they cannot come back, and after you have confirmed that they are stopped.`
         : `${listOf(names)} may be down, paused, or behind a network partition. Check their hosts, and run this command from another host.`,
     ],
     checks: [],
