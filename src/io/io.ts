@@ -222,6 +222,8 @@ export interface PeerHandlers {
   /** Returns this member's current peer URLs, which are sent to peers that do not know us. */
   peerUrls(): readonly string[];
   isRemoved(id: bigint): boolean;
+  /** Called with a compatible peer's version, such as "3.5.1", whenever it sends a request. */
+  onPeerVersion?(id: bigint, version: string): void;
   /** Receives a message for this member. The receiver owns its bytes. */
   onMessage(message: Message): void;
   /**

@@ -88,7 +88,11 @@ export function checkCompatibility(
     return INCOMPATIBLE_VERSION;
   }
   const clusterId = header("x-etcd-cluster-id") ?? "";
-  if (clusterId === hexId(local.clusterId)) return null;
+  if (clusterId === hexId(local.clusterId)) {
+    const id = parseHexId(from);
+    if (id !== undefined) local.onPeerVersion?.(id, version);
+    return null;
+  }
   log.warn("request cluster ID mismatch", { ...fields, "remote-peer-cluster-id": clusterId });
   return CLUSTER_ID_MISMATCH;
 }

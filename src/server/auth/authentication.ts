@@ -46,6 +46,11 @@ const LETTERS = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 const TOKEN_LENGTH = 16;
 const BEARER = "Bearer ";
 /**
+ * In these releases of etcd, the number in a simple token is higher by 1 than in later ones. We
+ * accept both forms, and issue the early one while a peer needs it.
+ */
+const EARLY_35 = /^3\.5\.[012]\b/;
+/**
  * Maximum attempts per login. A login is retried if the password changes while it is being checked.
  */
 const MAX_LOGIN_ATTEMPTS = 5;
@@ -75,6 +80,8 @@ interface AuthenticationDeps {
   readonly options: { readonly auth?: AuthOptions | undefined };
   readonly hasher: PasswordHasher | undefined;
   readonly lockouts: Omit<Lockouts, "list">;
+  /** Returns the versions that the peers are known to run, such as "3.5.1". */
+  readonly peerVersions: () => readonly string[];
   /** Called when a user has lost permissions. */
   readonly onPermissionsReduced: () => void;
 }
@@ -281,7 +288,8 @@ export class Authentication implements AuthStoreListener {
             if (attempt === MAX_LOGIN_ATTEMPTS) done(Errors.AuthFailed);
             else this.logIn(call, name, password, done, attempt + 1);
           } else if (simpleToken !== "") {
-            done({ token: simpleTokenText(simpleToken, index), revision });
+            const isEarly = this.#deps.peerVersions().some((version) => EARLY_35.test(version));
+            done({ token: simpleTokenText(simpleToken, isEarly ? index + 1 : index), revision });
           } else {
             const token = this.#jwt?.issue(authInfo, clock.wallMs()) ?? "";
             done(token instanceof RpcError ? token : { token, revision });
@@ -316,7 +324,12 @@ export class Authentication implements AuthStoreListener {
     const { state, clock } = this.#deps;
     const token = text.startsWith(BEARER) ? text.slice(BEARER.length) : text;
     if (this.#jwt !== undefined) return this.#jwt.find(token, clock.wallMs());
-    return this.#simpleTokens.find(token, state.authStore.revision, clock.monotonicMs());
+    const { revision } = state.authStore;
+    const nowMs = clock.monotonicMs();
+    return (
+      this.#simpleTokens.find(token, revision, nowMs) ??
+      this.#simpleTokens.find(fromEarlyToken(token), revision, nowMs)
+    );
   }
 
   #storedPasswordHash(name: string): string {
@@ -336,6 +349,11 @@ export class Authentication implements AuthStoreListener {
  */
 function isViaGateway(call: CallCredentials): boolean {
   return call.transport === "gateway" || call.metadata("grpcgateway-accept") !== undefined;
+}
+
+/** Returns the token for which etcd 3.5.0 to 3.5.2 would have issued `text`. */
+function fromEarlyToken(text: string): string {
+  return simpleTokenText(text.slice(0, TOKEN_LENGTH), Number(text.slice(TOKEN_LENGTH + 1)));
 }
 
 function callerNetworkOf({ clientInfo }: CallCredentials): string {

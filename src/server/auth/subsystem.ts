@@ -16,15 +16,20 @@ export interface AuthSubsystem {
 interface AuthSubsystemDeps {
   readonly writer: { writeInternal(field: number, request: Uint8Array, waiter: Waiter): void };
   readonly hasher: PasswordHasher | undefined;
+  readonly peerVersions: () => readonly string[];
 }
 
-export function createAuth(core: MemberCore, { writer, hasher }: AuthSubsystemDeps): AuthSubsystem {
+export function createAuth(
+  core: MemberCore,
+  { writer, hasher, peerVersions }: AuthSubsystemDeps,
+): AuthSubsystem {
   const reauthorizer = new Reauthorizer(core);
   const lockouts = new Lockouts(core.clock);
   const auth = new Authentication({
     ...core,
     admission: writer,
     hasher,
+    peerVersions,
     lockouts,
     onPermissionsReduced: () => reauthorizer.recheckAll(),
   });

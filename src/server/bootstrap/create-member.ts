@@ -142,7 +142,11 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   // --- The member's place in its cluster, and its fitness to serve
 
   const replication = createReplication(core);
-  const { auth, reauthorizer, lockouts } = createAuth(core, { writer, hasher: deps.hasher });
+  const { auth, reauthorizer, lockouts } = createAuth(core, {
+    writer,
+    hasher: deps.hasher,
+    peerVersions: () => peers.versions,
+  });
   const localReport = (): MemberReport => health.reporter.localReport();
   const cluster: ClusterSubsystem = createCluster(core, {
     replication,

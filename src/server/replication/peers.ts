@@ -72,6 +72,8 @@ export class Peers implements PeerHandlers {
   readonly #members: Members;
   /** The members that the transport knows, with their URLs. */
   readonly #peerUrls = new Map<bigint, readonly string[]>();
+  /** The version that each of those members ran when it last connected. */
+  readonly #versions = new Map<bigint, string>();
   /** When the last heartbeat to each member was sent. */
   readonly #lastHeartbeatMs = new Map<bigint, number>();
   readonly #heldProposals: HeldProposals;
@@ -114,6 +116,15 @@ export class Peers implements PeerHandlers {
     this.#deps.log.info("added peers from new cluster configuration");
   }
 
+  onPeerVersion(id: bigint, version: string): void {
+    if (this.#peerUrls.has(id)) this.#versions.set(id, version);
+  }
+
+  /** The last known versions of the peers that have connected since startup. */
+  get versions(): string[] {
+    return [...this.#versions.values()];
+  }
+
   #addAllMembers(): void {
     for (const { id, peerUrls } of this.#members.all()) this.#add(id, peerUrls);
   }
@@ -131,6 +142,7 @@ export class Peers implements PeerHandlers {
   }
 
   #remove(id: bigint): void {
+    this.#versions.delete(id);
     this.#peerUrls.delete(id);
     this.#lastHeartbeatMs.delete(id);
     this.#deps.network.removePeer(id);
