@@ -105,7 +105,7 @@ if [ -d /run/systemd/system ]; then
   systemctl --system daemon-reload || true
   if [ -n "$2" ]; then action=restart; else action=start; fi
   if dpkg --compare-versions "$2" lt-nl ${MIN_PEER_VERSION}~; then
-    echo "etcd-server: this member waits until all members run Quorate" >&2
+    echo "etcd-server: this member waits until a quorum runs Quorate" >&2
   fi
   deb-systemd-invoke "$action" etcd.service || true
 fi

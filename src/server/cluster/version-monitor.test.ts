@@ -139,16 +139,19 @@ test("the leader ends a completed downgrade", () => {
   assert.equal(fixture.applied.state.members.downgrade.enabled, false);
 });
 
-test("a member from etcd 3.4 waits for all others, and the cluster then stays at 3.5", () => {
+test("a member from etcd 3.4 waits for a quorum, and the cluster then stays at 3.5", () => {
   const fixture = new Fixture("http://b", "http://c");
   fixture.applied.state.members.setClusterVersion("3.4.0");
   const tasks = new TaskScope();
   tasks.spawn("wait", fixture.monitor.awaitCompatiblePeers());
-  fixture.versions.set("http://b", "3.7.5");
-  for (const version of ["3.4.23", undefined, "3.7.5"]) {
-    fixture.versions.set("http://c", version);
+  for (const [b, c, running, clusterVersion] of [
+    ["3.4.23", undefined, ["wait"], "3.4.0"],
+    ["3.7.5", undefined, [], "3.4.0"],
+    ["3.7.5", "3.4.23", [], "3.4.0"],
+    ["3.7.5", "3.7.5", [], "3.5.0"],
+  ] as const) {
+    fixture.versions.set("http://b", b).set("http://c", c);
     fixture.clock.advance(100_000);
-    const expected = version === "3.7.5" ? [[], "3.5.0"] : [["wait"], "3.4.0"];
-    assert.deepEqual([tasks.runningNames, fixture.clusterVersion], expected);
+    assert.deepEqual([tasks.runningNames, fixture.clusterVersion], [running, clusterVersion]);
   }
 });

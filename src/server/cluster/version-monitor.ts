@@ -16,6 +16,7 @@ import { ETCD_VERSION, MIN_PEER_VERSION } from "../../base/etcd-version.ts";
 import { type Logger, silentLogger } from "../../base/log.ts";
 import type { Clock, Network, PeerResponse } from "../../io/io.ts";
 import { all, attempt, sleep, type Task, type TaskScope } from "../../io/task.ts";
+import { quorumOf } from "../../raft/quorum.ts";
 import { compareMajorMinor, idText, type MemberRecord } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
 import {
@@ -92,8 +93,12 @@ export class VersionMonitor {
   }
 
   /**
-   * Returns once every member is known to understand this member's log entries. Until then, this
-   * member must stay out of Raft. An unreachable member counts as too old.
+   * Returns once a quorum of the voters is known to understand this member's log entries. Until
+   * then, this member stays out of Raft and leaves its log unchanged, so that etcd 3.4 can be put
+   * back. An unreachable member counts as too old.
+   *
+   * The remaining members are not harmed if they return with etcd 3.4, because the two versions
+   * reject each other's connections (net/peer/compatibility.ts).
    */
   *awaitCompatiblePeers(): Task {
     const { clock, log, state, memberId, options } = this.#deps;
@@ -103,17 +108,18 @@ export class VersionMonitor {
       const reports = yield* this.#queryVersions(silentLogger);
       // The others have already migrated, and may have removed a member since.
       if (reports.some(({ versions }) => isSupported(versions?.etcdcluster))) return;
-      const members = reports
-        .filter(({ versions }) => !isSupported(versions?.etcdserver))
+      const voters = reports.filter(({ id }) => !state.members.find(id)?.isLearner);
+      const missing = voters.filter(({ versions }) => !isSupported(versions?.etcdserver));
+      if (missing.length === 0 || voters.length - missing.length >= quorumOf(voters.length)) return;
+      const members = missing
         .map(({ id, versions }) => {
           const name = state.members.find(id)?.name || idText(id);
           return `${name} ${versions ? `runs etcd ${versions.etcdserver}` : "is unreachable"}`;
         })
         .join(", ");
-      if (members === "") return;
       if (members === logged) continue;
       logged = members;
-      log.warn("not joining the cluster until all members run Quorate", {
+      log.warn("not joining the cluster until a quorum runs Quorate", {
         "local-member-id": idText(memberId),
         members,
         advice: "start Quorate on them, or reinstall etcd here (docs/guides/migration.md)",

@@ -436,7 +436,7 @@ export class Health {
       unixMs,
       uptimeMs: usage.uptimeMs,
       members: this.#members(probes).map((member) => redact(member, audience)),
-      needsAllMembers: needsFullStop(state.members.clusterVersion),
+      isMigratingFrom34: needsFullStop(state.members.clusterVersion),
       isDivergenceDecided: probes.comparison.isDecided,
       prefixQuotas,
       alarms: state.alarms.list(AlarmType.NONE), // NONE selects all types.

@@ -23,7 +23,7 @@ export interface ClusterObservation {
   /** True if a majority of witnesses has outvoted the members that are marked as diverged. */
   readonly isDivergenceDecided?: boolean;
   /** True while the cluster still has the version of etcd 3.4 or earlier. */
-  readonly needsAllMembers?: boolean;
+  readonly isMigratingFrom34?: boolean;
   readonly prefixQuotas: readonly Resource[];
   readonly alarms: readonly AlarmMember[];
   /** Present while the NOSPACE alarm is active. */

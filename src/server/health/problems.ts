@@ -209,11 +209,10 @@ function quorumProblems(cluster: Cluster): KnownProblem[] {
   const connected = voters.length - missing.length;
   const observed = `${reporter} can reach ${connected} of ${voters.length} voting members, including itself. Quorum is ${quorum}.`;
   const checks = ["etcdctl status --cluster"];
-  const absent = cluster.members.filter((member) => !isConnected(member));
-  if (cluster.needsAllMembers && absent.length > 0) {
-    const summary = `${reporter} is waiting for Quorate to start on ${namesOf(absent)}`;
+  if (cluster.isMigratingFrom34 && connected < quorum) {
+    const summary = `${reporter} is waiting for Quorate to start on ${namesOf(missing)}`;
     const details = [
-      "A migration from etcd 3.4 needs every member, not only a quorum. If one is lost, reinstall etcd on the others and remove it first.",
+      "Quorate cannot form a quorum with etcd 3.4. The cluster serves once a majority of the voters runs Quorate. See docs/guides/migration.md.",
     ];
     return [newProblem("no-leader", { memberId, summary, details, checks })];
   }

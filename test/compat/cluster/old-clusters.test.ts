@@ -66,12 +66,12 @@ test("etcd 3.4 survives a partial migration, migrates with a full stop, and goes
     await untilLogged(first, /m2 runs etcd 3\.4/);
     assert.match(await ctl("put a 1"), /^0 /);
     assert.match(await ctl("status"), /^2 CRITICAL: Quorate on m1 cannot join etcd 3\.4/);
-    // Two members are a quorum, but the third would not survive their entries.
-    await third.stop();
-    await restartAs(second, OUR_ETCD);
-    await untilLogged(second, /"m3 is unreachable"/);
-    assert.match(await ctl("status"), /^2 CRITICAL: m2 is waiting for Quorate to start on m3/);
-    assert.match(await ctl("put a 2"), /^[1-9]/);
+    await Promise.all([second.stop(), third.stop()]);
+    await untilLogged(first, /"m. is unreachable, m. is unreachable"/);
+    assert.match(
+      await operatorOf(first).ctl("status"),
+      /^2 CRITICAL: m1 is waiting for Quorate to start on m2 and m3/,
+    );
     for (const member of cluster.members) await restartAs(member, etcdBinary("3.4"));
     await cluster.untilHealthy();
     await cluster.assertEqual();
@@ -94,6 +94,56 @@ test("etcd 3.4 survives a partial migration, migrates with a full stop, and goes
     assert.equal(await ctl("get a --print-value-only"), "0 3\n");
     assert.equal(await ctl("get b --print-value-only"), "0 4\n");
     await cluster.assertEqual();
+  });
+});
+
+test("a quorum takes over from etcd 3.4, and does not harm the member that returns", async () => {
+  await withCluster(root, three("3.4"), [], async (cluster) => {
+    const [first, second, third] = cluster.members as Three;
+    for (const member of cluster.members)
+      await untilLogged(member, /capabilities for version 3\.4/);
+    await load(cluster, 1, 200);
+    await Promise.all(cluster.members.map((member) => member.stop("SIGTERM")));
+    for (const member of [first, second]) member.start([], OUR_ETCD);
+    await first.untilHealthy(30_000);
+    const { ctl } = operatorOf(first);
+    assert.match(await ctl("put a 1"), /^0 /);
+
+    third.start([], etcdBinary("3.4"));
+    await untilLogged(third, /version incompatib|incompatible version|local version is too low/);
+    assert.match(await ctl("put a 2"), /^0 /);
+    assert.doesNotMatch(third.log, /panic/);
+    await restartAs(third, OUR_ETCD);
+    await cluster.untilHealthy();
+    await cluster.assertEqual();
+  });
+});
+
+test("tokens are valid on both kinds of member while a cluster migrates from 3.5.1", async () => {
+  await withCluster(root, three("3.5.1"), ["--bcrypt-cost=4"], async (cluster) => {
+    const [first, second] = cluster.members as Three;
+    const { ctl } = operatorOf(first);
+    await restartAs(first, OUR_ETCD);
+    await cluster.untilHealthy();
+    for (const command of ["user add root:secret", "user grant-role root root", "auth enable"])
+      await ctl(command);
+    const post = (member: ClusterMember, path: string, body: object, token = "") =>
+      fetch(`http://${member.endpoint}/v3/${path}`, {
+        method: "POST",
+        body: JSON.stringify(body),
+        headers: token === "" ? {} : { authorization: token },
+      });
+    for (const [issuer, other] of [
+      [first, second],
+      [second, first],
+    ] as const) {
+      const login = await post(issuer, "auth/authenticate", { name: "root", password: "secret" });
+      const { token } = (await login.json()) as { token: string };
+      for (const member of [other, issuer]) {
+        const put = await post(member, "kv/put", { key: "YQ==" }, token);
+        assert.equal(put.status, 200, await put.text());
+      }
+    }
   });
 });
 
