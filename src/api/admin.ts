@@ -172,6 +172,7 @@ function findings(member: UsageSource, mostWritten: readonly ScannedKey[]): Find
     space: mvcc.spaceUsage,
     currentRevision: mvcc.currentRevision,
     compactRevision: mvcc.compactRevision,
+    isAutoCompacted: !state.quota.countsFile,
     mostWritten,
     leaseCount: state.leases.count,
     emptyLeaseCount: state.leases.emptyCount,
@@ -296,7 +297,7 @@ export interface UsageSource extends Pick<AdminDeps, "mvcc"> {
     "uptimeMs" | "consecutiveGrowthMinutes" | "recentLockAttempts"
   >;
   readonly state: {
-    readonly quota: Pick<State["quota"], "reportedQuotaBytes">;
+    readonly quota: Pick<State["quota"], "reportedQuotaBytes" | "countsFile">;
     readonly leases: Pick<State["leases"], "count" | "emptyCount">;
   };
 }

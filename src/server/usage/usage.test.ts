@@ -92,6 +92,7 @@ test("a key is not reported as rewritten for its age, or after its history is go
     emptyLeaseCount: 0,
     consecutiveGrowthMinutes: () => 0,
     recentLockAttempts: () => 0,
+    isAutoCompacted: false,
   });
   assert.deepEqual(
     findings.map(({ subject }) => subject),

@@ -35,14 +35,15 @@ for (const version of variants(["3.6", "3.4", "3.5.1", "3.5", "3.7"] as const, 1
       await auth.userAdd({ name, password: "secret" });
       await auth.userGrantRole({ user: name, role: "root" });
     }
+    await auth.userAdd({ name: "guest", password: "secret" });
     await auth.authEnable();
     const { certFile, keyFile } = tls.filesOf("operator");
-    const { ctl, validate } = operatorOf(leader, {
+    const certificate = {
       ETCDCTL_CACERT: tls.trustedFile,
       ETCDCTL_CERT: certFile,
       ETCDCTL_KEY: keyFile,
-      ETCDCTL_USER: "root:secret",
-    });
+    };
+    const { ctl, validate } = operatorOf(leader, { ...certificate, ETCDCTL_USER: "root:secret" });
     const put = (key: string, bytes = 1) =>
       kv.put({ key: Buffer.from(key), value: Buffer.alloc(bytes, "x") });
     const peerTls = [`--peer-cert-file=${certFile}`, `--peer-key-file=${keyFile}`];
@@ -63,11 +64,17 @@ for (const version of variants(["3.6", "3.4", "3.5.1", "3.5", "3.7"] as const, 1
       () => void Promise.all([put("/service/pg/status"), lease.leaseGrant({ ttl: 2 })]),
       20,
     );
-    const busy = await Promise.all([ctl("top"), validate("--migration", ...peerTls)]);
+    const busy = await Promise.all([ctl("top --interval=1s"), validate("--migration", ...peerTls)]);
     clearInterval(writer);
     assert.match(busy[0], /^0 .* \/service\/pg\/\n.* \/service\/pg\/status\n/s);
     assert.match(busy[1], ready);
 
+    const { id } = await lease.leaseGrant({ ttl: 600 });
+    const lockKey = Buffer.from(`/lock/${id.toString(16)}`);
+    for (let attempt = 0; attempt < 100; attempt++) {
+      await kv.put({ key: lockKey, lease: id });
+      await kv.deleteRange({ key: lockKey });
+    }
     await assert.rejects(
       async () => {
         for (;;) await put("/service/pg/status", 100_000);
@@ -75,8 +82,23 @@ for (const version of variants(["3.6", "3.4", "3.5.1", "3.5", "3.7"] as const, 1
       { message: /database space exceeded/ },
     );
     assert.match(await ctl("status"), /^2 CRITICAL: the backend quota.*etcdctl reclaim/s);
-    assert.match(await ctl("du"), /^0 .* MB .*\/service\/pg\/.*quota 4\.0 MB.*whole database/s);
-    assert.match(await ctl("reclaim --yes"), /^0 .*4\.0 MB.*accepts writes/s);
+    assert.match(
+      await ctl("du"),
+      /^0 .* MB .*\/service\/pg\/.*quota 4\.0 MB.*polled-lock \/lock\/.*whole database/s,
+    );
+    const guest = operatorOf(leader, { ...certificate, ETCDCTL_USER: "guest:secret" });
+    for (const command of ["du", "reclaim --yes"]) {
+      assert.match(
+        await guest.ctl(command),
+        /^1 (?!.*"level"|.*rpc error).*needs the root role.*--user root/s,
+      );
+    }
+    const reclaimed = await ctl("reclaim --yes");
+    assert.match(
+      reclaimed,
+      /^0 .*4\.0 MB.*accepts writes.*never been compacted.*retention.*Migrate/s,
+    );
+    assert.doesNotMatch(reclaimed, /"level"/);
     assert.match(await ctl("history /app/3"), /^0 .*compacted at revision/s);
     assert.match(await validate("--migration", ...peerTls), ready);
 

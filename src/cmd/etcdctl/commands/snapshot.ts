@@ -58,6 +58,7 @@ function interruptedError(text: string): Exit {
 }
 
 function logInfo(session: CtlSession, message: string, fields: Record<string, string>): void {
+  if (!session.isLogEnabled) return;
   session.console.err(logLine("info", "", "etcdctl/snapshot-save.ts", message, fields));
 }
 

@@ -51,6 +51,8 @@ export class CtlSession {
   readonly flags: FlagSet;
   /** Environment variables that have no flag but are used by the command. */
   readonly extraVariables: readonly string[];
+  /** Whether JSON log lines, such as those about failed attempts, go to standard error. */
+  isLogEnabled = true;
   #style: Style | undefined;
   #config: Promise<ClientOptions> | undefined;
   readonly #clients: CallEngine[] = [];
@@ -107,7 +109,8 @@ export class CtlSession {
   async openClient(config: ClientOptions, loggerName: string): Promise<CallEngine> {
     const caller = "client/rpc/call-engine.ts";
     const log = lineLogger((level, logger, message, fields) => {
-      if (level !== "info") this.console.err(logLine(level, logger, caller, message, fields));
+      if (level !== "info" && this.isLogEnabled)
+        this.console.err(logLine(level, logger, caller, message, fields));
     }, loggerName);
     try {
       const logFailure = failureLogger(log, config.endpoints);

@@ -6,6 +6,7 @@ import type { CommandBody } from "../../../../cli/command.ts";
 import {
   type Finding,
   type PrefixUsage,
+  type UsageRequest,
   type UsageResponse,
   UsageResponse_DESCRIPTOR,
 } from "../../../../wire/generated/messages/quorate.ts";
@@ -14,6 +15,7 @@ import { messageView, tableView, type View } from "../../../common/printers.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
 import { isOnlyEtcd, queryWithFailover } from "./endpoints.ts";
 import { keyText } from "./maintenance.ts";
+import { runAsRoot } from "./root-access.ts";
 
 const HEADERS = [
   "total",
@@ -121,6 +123,16 @@ function usageView(response: UsageResponse, levels?: number): View {
   };
 }
 
+async function fetchUsage(session: CtlSession, request: UsageRequest): Promise<UsageResponse> {
+  try {
+    return await queryWithFailover(session, (admin) => admin.usage(request, session.callOptions));
+  } catch (error) {
+    if (!isOnlyEtcd(error)) throw error;
+    const { EtcdSnapshot } = await import("./etcd-snapshot.ts");
+    return (await EtcdSnapshot.download(session)).usage(request);
+  }
+}
+
 export const duCommand: CommandBody<CtlSession> = {
   long: `Shows storage usage under a prefix as a tree, like du(1): live data, history, keys, revisions,
 tombstones and the largest value. Live data is the current value of each key, and history is what a
@@ -143,13 +155,7 @@ With etcd, it downloads a snapshot into $TMPDIR, which requires the root role.`,
         prefix: bytesOf(args[0] ?? ""),
         depth: depth.changed ? Number(depth.value) : 0,
       };
-      const response = await queryWithFailover(session, (admin) =>
-        admin.usage(request, session.callOptions),
-      ).catch(async (error: unknown) => {
-        if (!isOnlyEtcd(error)) throw error;
-        const { EtcdSnapshot } = await import("./etcd-snapshot.ts");
-        return (await EtcdSnapshot.download(session)).usage(request);
-      });
+      const response = await runAsRoot(session, "du", () => fetchUsage(session, request));
       session.show(usageView(response, depth.changed ? undefined : Number(DEFAULT_DEPTH)));
     };
   },

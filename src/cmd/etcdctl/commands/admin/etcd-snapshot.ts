@@ -16,11 +16,15 @@ import type { File } from "../../../../io/io.ts";
 import { NodeDisk } from "../../../../io/node-disk.ts";
 import { NodeRandom, randomHashKey } from "../../../../io/node-random.ts";
 import { TopKeysScan } from "../../../../server/usage/usage.ts";
+import { COLUMN_COUNT, Column } from "../../../../state/accounting/prefix-tree.ts";
 import { DEFAULT_QUOTA_BYTES } from "../../../../state/accounting/quota.ts";
 import { loadMvccFromFile } from "../../../../state/mvcc/content-summary.ts";
 import type { Mvcc } from "../../../../state/mvcc/mvcc.ts";
+import { endsWithLease } from "../../../../state/mvcc/space-usage.ts";
 import { openDatabase } from "../../../../storage/backup/backup.ts";
+import { ReusedMemory } from "../../../../storage/bolt/scan.ts";
 import { checkDiskSpace, WAL_RESERVE_BYTES } from "../../../../storage/disk-space.ts";
+import type { RecordVisitor } from "../../../../storage/overlay.ts";
 import { decodeKeyValue } from "../../../../wire/generated/messages/kv.ts";
 import {
   type ChangesRequest,
@@ -32,6 +36,7 @@ import {
 } from "../../../../wire/generated/messages/quorate.ts";
 import { encodeResponseHeader } from "../../../../wire/generated/messages/rpc.ts";
 import type { StatusResponse } from "../../../../wire/generated/messages/rpc-maintenance.ts";
+import { KeyValueView, viewKeyValue } from "../../../../wire/key-value.ts";
 import { RpcError } from "../../../../wire/status.ts";
 import { Exit, ExitCode } from "../../../common/exit.ts";
 import { ProgressLine } from "../../../common/progress-line.ts";
@@ -41,6 +46,12 @@ import { quotaOf } from "./etcd-facts.ts";
 
 /** etcd's file can grow with each commit, which is this often by default. */
 const GROWTH_CHECK_MS = 100;
+
+/**
+ * A snapshot has no times, so the newest 5% of the revisions, and at least 1,000, count as recent.
+ */
+const RECENT_FRACTION = 0.05;
+const MIN_RECENT_REVISIONS = 1000;
 
 export class EtcdSnapshot {
   readonly #mvcc: Mvcc;
@@ -85,21 +96,54 @@ export class EtcdSnapshot {
     this.#status = status;
   }
 
-  /** Omits the findings that need leases or recent activity. @throws RpcError */
+  /** Omits the findings that need the lease table or the times of writes. @throws RpcError */
   usage({ prefix, depth }: UsageRequest): UsageResponse {
     const { header, dbSize, dbSizeInUse, dbSizeQuota } = this.#status;
+    const recentLockAttempts = this.#countPastWrites();
     const source: UsageSource = {
       mvcc: this.#mvcc,
       headers: { encode: () => encodeResponseHeader(header!) },
       backend: { sizeBytes: dbSize, sizeInUseBytes: dbSizeInUse },
-      usage: { uptimeMs: 0, consecutiveGrowthMinutes: () => 0, recentLockAttempts: () => 0 },
-      state: { quota: { reportedQuotaBytes: dbSizeQuota }, leases: { count: 0, emptyCount: 0 } },
+      usage: { uptimeMs: 0, consecutiveGrowthMinutes: () => 0, recentLockAttempts },
+      state: {
+        quota: { reportedQuotaBytes: dbSizeQuota, countsFile: true },
+        leases: { count: 0, emptyCount: 0 },
+      },
     };
     const scan = new TopKeysScan(this.#mvcc);
     Job.runSync(scan.run());
     const response = Job.runSync(encodeUsage(source, latin1(prefix), depth, scan));
     if (response instanceof RpcError) throw response;
     return decodeUsageResponse(response);
+  }
+
+  /**
+   * Fills the write counters from the history, because a member counts only as it applies writes.
+   * Returns the number of lock keys that the latest revisions have created under a prefix tree
+   * node.
+   */
+  #countPastWrites(): (node: number) => number {
+    const { records, index, spaceUsage, compactRevision, currentRevision } = this.#mvcc;
+    const recentFrom =
+      currentRevision - Math.max(MIN_RECENT_REVISIONS, RECENT_FRACTION * currentRevision);
+    const recentLockAttempts = new Map<number, number>();
+    const view = new KeyValueView();
+    const visit: RecordVisitor = (main, _sub, isTombstone, bytes, start, end) => {
+      viewKeyValue(bytes, start, end, view);
+      const slot = index.find(bytes, view.keyStart, view.keyEnd);
+      const node = spaceUsage.nodeOf(slot);
+      const count = (column: number) => spaceUsage.tree.counters[node * COLUMN_COUNT + column]!++;
+      const isCreation = view.createRevision === main;
+      count(isTombstone ? Column.Deletes : isCreation ? Column.Creates : Column.Updates);
+      if (isCreation && view.lease !== 0n && endsWithLease(index.keyOf(slot), view.lease)) {
+        count(Column.LockCreates);
+        if (main >= recentFrom)
+          recentLockAttempts.set(node, (recentLockAttempts.get(node) ?? 0) + 1);
+      }
+      return true;
+    };
+    records.scanRecords(Math.max(1, compactRevision + 1), 0, visit, new ReusedMemory());
+    return (node) => recentLockAttempts.get(node) ?? 0;
   }
 
   /** Returns ascending revisions. Unlike `changes`, it includes the compaction revision itself. */

@@ -17,7 +17,7 @@ import {
 } from "../../../../wire/generated/messages/rpc-maintenance.ts";
 
 const header = { clusterId: 1n, memberId: 0xa2n, revision: 50, raftTerm: 2 };
-const READ_ONLY = ["Alarm", "MemberList", "Status"];
+const READ_ONLY = ["Alarm", "MaintenanceLog", "MemberList", "Status"];
 
 /** Fakes a cluster that has the leader m2, a learner, and by default a NOSPACE alarm. */
 function cluster({ hasAlarm = true, errors = [] as string[], sizeAfter = 1000 } = {}): FakeSetup {

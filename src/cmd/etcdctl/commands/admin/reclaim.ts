@@ -13,6 +13,7 @@ import { humanSize } from "../../../../base/human-size.ts";
 import { maxOf } from "../../../../base/lists.ts";
 import type { CommandBody } from "../../../../cli/command.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
+import { Admin } from "../../../../client/rpc/generated/admin.ts";
 import { Cluster } from "../../../../client/rpc/generated/cluster.ts";
 import { Maintenance } from "../../../../client/rpc/generated/maintenance.ts";
 import { Kv } from "../../../../client/rpc/kv.ts";
@@ -24,12 +25,13 @@ import {
   AlarmType,
   type StatusResponse,
 } from "../../../../wire/generated/messages/rpc-maintenance.ts";
-import { RpcError } from "../../../../wire/status.ts";
+import { Code, RpcError } from "../../../../wire/status.ts";
 import { confirm } from "../../../common/confirm.ts";
 import { badArguments, Exit, ExitCode } from "../../../common/exit.ts";
 import { alignedTable, render } from "../../../common/printers.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
 import { quotaOf } from "./etcd-facts.ts";
+import { runAsRoot } from "./root-access.ts";
 
 /**
  * If the database still exceeds 90% of the quota, the alarm is left active, because it would be
@@ -40,6 +42,14 @@ const MAX_QUOTA_RATIO = 0.9;
 const MAX_LAG_ENTRIES = 5000;
 /** The lease of the test write expires by itself if the command is killed. */
 const TEST_LEASE_TTL_SECONDS = 10;
+
+const NEVER_COMPACTED =
+  "The database will fill again, because nothing compacts it: it had never been compacted before.";
+const RARELY_COMPACTED = "The database will fill again if its history is not compacted in time.";
+const REMEDIES = `To prevent that, do one of the following:
+  - Set --auto-compaction-retention=1h on every member, and restart them one at a time.
+    The history of that period must fit in the quota.
+  - Migrate to Quorate, which compacts and defragments by itself. See docs/guides/migration.md.`;
 
 interface ReclaimOptions {
   readonly dryRun: boolean;
@@ -94,7 +104,9 @@ class Reclaim {
     }
     const members = await this.#inspectMembers();
     this.#print(memberTable(members));
-    const steps = this.#plan(members, healthyLeader(members), hasAlarm);
+    const leader = healthyLeader(members);
+    const advice = await this.#recurrenceAdvice(leader);
+    const steps = this.#plan(members, leader, hasAlarm);
     const plan = steps.map(({ description }) => description);
     this.#print("Plan:");
     for (const [at, description] of plan.entries()) this.#print(`  ${at + 1}. ${description}`);
@@ -120,7 +132,26 @@ class Reclaim {
     this.#print(
       `Reclaimed ${humanSize(this.#reclaimedBytes)} in total. The cluster accepts writes.`,
     );
+    if (advice !== undefined) this.#print(`\n${advice}`);
     return { result: "reclaimed", plan, reclaimedBytes: this.#reclaimedBytes };
+  }
+
+  /** Returns undefined if the leader runs Quorate. Call it before the compaction. */
+  async #recurrenceAdvice({ endpoint }: MemberInfo): Promise<string | undefined> {
+    const { callOptions } = this.#session;
+    const client = await this.#session.clientFor(endpoint);
+    const errorOf = (call: Promise<unknown>): Promise<unknown> =>
+      call.then(
+        () => undefined,
+        (error) => error,
+      );
+    const adminError = await errorOf(new Admin(client).maintenanceLog(callOptions));
+    if (!(adminError instanceof RpcError) || adminError.code !== Code.Unimplemented)
+      return undefined;
+    const oldest = { key: Uint8Array.of(0), revision: 1, countOnly: true, serializable: true };
+    const wasNeverCompacted =
+      (await errorOf(new Kv(client).range(oldest, callOptions))) === undefined;
+    return `${wasNeverCompacted ? NEVER_COMPACTED : RARELY_COMPACTED}\n${REMEDIES}`;
   }
 
   async #noSpaceAlarms(): Promise<AlarmMember[]> {
@@ -327,13 +358,14 @@ works with etcd members.`,
       const silent = (): string[] => [];
       // Reject an unsupported --write-out before anything is changed.
       render({ simple: silent, table: silent, json: silent }, session.style());
-      const result = await new Reclaim(session, {
+      const reclaim = new Reclaim(session, {
         dryRun: dryRun.value,
         yes: yes.value,
         force: force.value,
         snapshotPath: snapshot.changed ? snapshot.value : undefined,
         keepRevisions: Number(keep.value),
-      }).run();
+      });
+      const result = await runAsRoot(session, "reclaim", () => reclaim.run());
       if (session.style().format === "json") session.print(`${JSON.stringify(result)}\n`);
     };
   },

@@ -265,6 +265,9 @@ function frameView(before: Counts, after: Counts, watchedKeys?: PrefixUsage[]): 
   };
 }
 
+/** etcd keeps no counts, so a single sample must span the period of a client that polls. */
+const SINGLE_ETCD_SAMPLE_MS = 10_000;
+
 export const topCommand: CommandBody<CtlSession> = {
   long: `Shows the prefixes with the highest write rates, and what the clients of all members are doing now.
 It refreshes until it is interrupted. If the output is not a terminal, it prints once.
@@ -279,7 +282,8 @@ refresh is one line, which also has totals and clients that have left.
                    buffered count as read, and etcd's Go client buffers without limit.
   EXPENSIVE RANGE  the first key of the client's most recent slow or large range request
 
-With etcd, it watches the prefix, and shows the most written keys instead of the clients.
+With etcd, it watches the prefix, and shows the most written keys instead of the clients. A single
+update then takes 10 s, unless --interval is set.
 
 To slow down a client, see "etcdctl throttle --help".`,
   prepare(flags) {
@@ -316,11 +320,11 @@ To slow down a client, see "etcdctl throttle --help".`,
           members: new Map(),
           errors: [],
         });
+        const isSingleSample = remaining === 1 && !interval.changed;
+        const durationMs = isSingleSample ? SINGLE_ETCD_SAMPLE_MS : interval.value / 1e6;
+        if (isSingleSample && isTerminal) console.err(`Watching the writes for ${durationMs / 1000} s...\n`);
         while (remaining > 0) {
-          const watched = await watchWrites(session, endpoints, {
-            prefix,
-            durationMs: interval.value / 1e6,
-          });
+          const watched = await watchWrites(session, endpoints, { prefix, durationMs });
           show(frameView(countsOf(watched.before), countsOf(watched.after), watched.keys));
         }
       };
