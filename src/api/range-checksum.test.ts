@@ -75,6 +75,17 @@ test("the checksum covers exactly the keys that a range returns at that revision
   assert.equal(served.member.mvcc.pins.count, 0);
 });
 
+test("a quiet range has a checksum below an automatic compaction, so revert can restore it", () => {
+  const { served, send, put } = start();
+  for (const key of "abbb") put(key, "v");
+  served.member.state.compaction.schedule(5, "auto-maintenance");
+  send(Paths.KV.DeleteRange, encodeDeleteRangeRequest(rangeOf("a", "", 0)));
+  const requestFor = (key: string) => encodeRangeChecksumRequest(rangeOf(key, "", 3));
+  const { checksum } = served.invoke(PATH, requestFor("a"), decodeRangeChecksumResponse);
+  assert.equal(checksum, addChecksum(0, keyChecksum(latin1Bytes("a"), latin1Bytes("v"), 0n)));
+  assert.match(served.invokeForError(PATH, requestFor("b")), /compacted/);
+});
+
 test("a member with a corrupted old value returns no checksum", () => {
   const { world, machine, served, put } = start();
   put("balance", "old-amount");

@@ -9,13 +9,14 @@
 import { FairQueue } from "../base/fair-queue.ts";
 import { addChecksum } from "../base/key-checksum.ts";
 import { latin1 } from "../base/latin1.ts";
-import { type Task, type TaskScope, waitFor } from "../io/task.ts";
+import { runJob, type Task, type TaskScope, waitFor } from "../io/task.ts";
 import type { Authentication } from "../server/auth/authentication.ts";
 import type { ReadBarrier } from "../server/replication/reads.ts";
 import type { ClientActivity } from "../server/usage/client-activity.ts";
 import { userOrHost } from "../server/usage/client-identity.ts";
 import { KeepSet } from "../state/mvcc/hash.ts";
 import { decodeRangeEnd } from "../state/mvcc/mvcc.ts";
+import { findQuietThrough } from "../state/mvcc/quiet-range.ts";
 import type { Backend } from "../storage/backend.ts";
 import { forEachListedRecord, type RecordList } from "../storage/record-list.ts";
 import { listRangeJob, type RangeBounds } from "../storage/verify.ts";
@@ -70,16 +71,24 @@ export function rangeChecksumMethod(member: RangeChecksumDeps): [string, Method]
   return unaryRpc(method, (call, request, respond) => {
     const range = encodeRangeRequest(request);
     const bounds = boundsOf(request);
-    const rejection = (): RpcError | null =>
-      auth.checkRequest(call, RequestField.Range, range, 0, range.length) ??
-      mvcc.revisionError(bounds.revision);
+    const authError = (): RpcError | null =>
+      auth.checkRequest(call, RequestField.Range, range, 0, range.length);
     function* serve(pacing: CallPacing): Task {
       const beganMs = clock.monotonicMs();
       // Only committed records are verified.
       yield* waitFor((resume) => backend.commit(resume));
-      // The revision may have been compacted meanwhile.
+      // As for Range, a quiet range can be read below an automatic compaction.
+      let { revision } = bounds;
+      if (mvcc.isAutoCompacted(revision)) {
+        const check = findQuietThrough(mvcc, bounds, revision + 1);
+        const label = { operation: method, peer: call.clientInfo };
+        revision = (yield* runJob(clock.jobs.clients, check, label)) ?? revision;
+      }
       const checksum =
-        rejection() ?? (yield* rangeChecksum(member, bounds, pacing)) ?? NO_CHECKSUMS;
+        authError() ??
+        mvcc.revisionError(revision) ??
+        (yield* rangeChecksum(member, { ...bounds, revision }, pacing)) ??
+        NO_CHECKSUMS;
       if (checksum instanceof RpcError) {
         call.fail(checksum);
         return;
@@ -94,7 +103,9 @@ export function rangeChecksumMethod(member: RangeChecksumDeps): [string, Method]
       respond({ header: member.headers.encode(), checksum });
     }
     afterReadBarrier(member, call, () => {
-      const error = bounds.revision > 0 ? rejection() : NO_REVISION;
+      const { revision } = bounds;
+      const revisionError = mvcc.isAutoCompacted(revision) ? null : mvcc.revisionError(revision);
+      const error = revision > 0 ? (authError() ?? revisionError) : NO_REVISION;
       if (error !== null) {
         call.fail(error);
         return;

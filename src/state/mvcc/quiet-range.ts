@@ -61,7 +61,7 @@ export function* findQuietThrough(
   since: number,
 ): Steps<number | undefined> {
   for (;;) {
-    const period = rememberedPeriod(store, range, since) ?? (yield* scanRange(store, range));
+    const period = rememberedPeriod(store, range, since) ?? (yield* scanRange(store, range, since));
     if (period.after >= since) return undefined;
     if (period.through >= store.compactRevision) return period.through;
     // A compaction has overtaken the scan.
@@ -84,11 +84,18 @@ function remember(index: KeyIndex, period: QuietPeriod): void {
   periodsByIndex.set(index, periods.slice(-MAX_REMEMBERED_RANGES));
 }
 
-/** Returns the quiet period of the range around the compact revision. */
-function* scanRange(store: Store, { from, to }: KeyRange): Steps<QuietPeriod> {
+/**
+ * Returns the quiet period of the range around the compact revision. If it finds a compacted event
+ * from revision `since` on, it stops early and returns an empty period.
+ */
+function* scanRange(store: Store, { from, to }: KeyRange, since: number): Steps<QuietPeriod> {
   const period = { from, to, after: 0, through: store.currentRevision };
   let batchCount = 0;
   for (let nextKey: string | undefined = from; nextKey !== undefined; batchCount++) {
+    if (period.after >= since) {
+      period.through = 0;
+      break;
+    }
     nextKey = yield* scanBatch(store, period, nextKey);
   }
   period.after = Math.max(period.after, store.tombstoneSummary.newestRevisionIn(period));

@@ -15,6 +15,7 @@ import {
   MAX_SUMMARY_INTERVAL_COUNT,
   MAX_SUMMARY_KEY_BYTES,
 } from "../../../src/state/mvcc/tombstone-summary.ts";
+import type { WatchLimits } from "../../../src/state/watch/watcher.ts";
 import { Errors } from "../../../src/wire/errors.ts";
 import { encodeKeyValue, type KeyValue } from "../../../src/wire/generated/messages/kv.ts";
 import { encodeCompactionEntry } from "../../../src/wire/generated/messages/quorate.ts";
@@ -97,6 +98,7 @@ export class QuietSimulation {
   readonly #watches: { watch: ClientWatch; client: WatchClient; floor: number }[] = [];
   /** Checks that run after the current step, because a member would catch what they throw. */
   readonly #checks: (() => void)[] = [];
+  readonly #watchLimits: Partial<WatchLimits>;
   #downMember: number | undefined;
 
   constructor(seed: number, tally: Tally = newTally()) {
@@ -104,6 +106,12 @@ export class QuietSimulation {
     this.#cluster = new TestCluster({ seed, size: MEMBERS });
     const random = this.#cluster.world.random.fork("workload");
     this.#random = random;
+    this.#watchLimits = {
+      // A client that stops reading falls behind immediately, and compactions then overtake it.
+      maxStreamBytes: 1,
+      sliceRecords: random.pick([2, 5, 1000]),
+      stepBudget: random.pick([1, 100, 2500]),
+    };
     for (let at = 1; at <= MEMBERS; at++) {
       this.#cluster.configure(at, {
         snapshotCount: 10 + random.below(30),
@@ -302,8 +310,7 @@ export class QuietSimulation {
   #watch(): void {
     const member = this.#random.pick(this.#cluster.running);
     const client = new WatchClient(member, this.#cluster.api(member).methods);
-    // A client that stops reading falls behind at once, and compactions then overtake it.
-    member.watch.limits.maxStreamBytes = 1;
+    Object.assign(member.watch.limits, this.#watchLimits);
     client.call.readsImmediately = this.#random.oneIn(2);
     const keys = this.#drawKeys();
     const isInRange = rangeMatcher(keys);

@@ -225,3 +225,48 @@ test("a client that resumes after the revision in each header misses no event", 
   assert.ok(headers.length > 2, "the backlog was not split by both of its limits");
   assert.equal(headers.at(-1), current, "as in etcd, the last header has the current revision");
 });
+
+function putKey(member: MemberApi, name: string, valueBytes = 1): number {
+  const request = encodePutRequest({ key: bytes(name), value: new Uint8Array(valueBytes) });
+  return member.invoke(Paths.KV.Put, request, decodePutResponse).header!.revision;
+}
+
+test("a watcher that skips a quiet period does not take the next one in its round along", () => {
+  const member = startSingleMember();
+  const { watch, state } = member.member;
+  Object.assign(watch.limits, { sliceRecords: 100, sliceBytes: 100_000, responseBytes: 25_000 });
+  const fill = (count: number, name: string, valueBytes?: number) =>
+    Array.from({ length: count }, () => putKey(member, name, valueBytes));
+  fill(52, "other");
+  fill(10, "hot", 12_000);
+  fill(70, "other");
+  const written = fill(3, "k");
+  fill(5, "other");
+  fill(1, "quiet");
+  // These make a slice take several steps, during which the quiet watcher moves past the last one.
+  for (let n = 0; n < 50; n++) client(member).watch({ key: bytes("hot"), startRevision: 2 });
+  client(member).watch({ key: bytes("quiet"), startRevision: 2, prevKv: true });
+  watch.continueCatchUp();
+  state.compaction.schedule(watch.oldestUnsentRevision(), "auto-maintenance");
+  const last = client(member).watch({ key, startRevision: written[0]! - 1 });
+  member.world.runFor(5000);
+  assert.deepEqual(revisions(last.received), written);
+});
+
+test("the scans of large quiet ranges do not delay the watcher of a single key", () => {
+  const member = startSingleMember();
+  const { watch, state } = member.member;
+  for (let n = 0; n < 3000; n++)
+    member.call(Paths.KV.Put, encodePutRequest({ key: bytes(`a/${n}`) }));
+  const startRevision = putKey(member, "other") + 1;
+  putKey(member, "other");
+  state.compaction.schedule(putKey(member, "other"), "auto-maintenance");
+  const revision = put(member);
+  const stream = client(member);
+  // Each range is larger than the previous one, so it cannot reuse that one's result.
+  for (let n = 100; n < 200; n++)
+    stream.watch({ key: bytes("a/"), rangeEnd: bytes(`b${n}`), startRevision });
+  const single = client(member).watch({ key, startRevision });
+  for (let step = 0; step < 5; step++) watch.continueCatchUp();
+  assert.deepEqual(revisions(single.received), [revision]);
+});
