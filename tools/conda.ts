@@ -17,6 +17,8 @@ const VERSIONS = {
   "minio-server": "2025.01.20.14.49.07",
   seaweedfs: "4.18",
   shellcheck: "0.11.0",
+  // The C library of CentOS 7, in ../x86_64-conda-linux-gnu/sysroot.
+  "sysroot_linux-64": "2.17",
 };
 
 /**
@@ -26,7 +28,7 @@ const VERSIONS = {
  */
 export function condaBinaries(name: keyof typeof VERSIONS): string {
   const prefix = join(stockDirectory(), `${name}-${VERSIONS[name]}`);
-  if (!existsSync(join(prefix, "bin"))) {
+  if (!existsSync(join(prefix, "conda-meta"))) {
     const packages = ["--channel", "conda-forge", `${name}=${VERSIONS[name]}`];
     run("micromamba", ["create", "--yes", "--quiet", "--prefix", prefix, ...packages]);
   }

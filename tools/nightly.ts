@@ -29,7 +29,7 @@ const CHROMIUM = { chromium: "chromium" };
 const FAULT_TOOLS = { curl: "curl", nft: "nftables", strace: "strace" };
 const IPROUTE = { ip: "iproute2" };
 /** These jobs test the packages, the image and the chart. */
-const ARTIFACT_JOBS = ["install", "deploy", "package"];
+const ARTIFACT_JOBS = ["install", "portable", "deploy", "package"];
 
 /** Longest first, so that a parallel run does not end with one long job. */
 const JOBS: readonly Job[] = [
@@ -90,6 +90,11 @@ const JOBS: readonly Job[] = [
     name: "restrictions",
     command: `${E2E} restrictions`,
     needs: { debootstrap: "debootstrap", "systemd-nspawn": "systemd-container" },
+  },
+  {
+    name: "portable",
+    command: `${E2E} portable`,
+    needs: { gcc: "gcc", busybox: "busybox-static" },
   },
   {
     name: "deploy",

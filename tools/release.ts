@@ -1,6 +1,7 @@
 // `npm run release`: builds the release artifacts in dist/release/, for this host's architecture.
 //
 //   quorate-v0.1.0-linux-amd64.tar.xz          etcd, etcdctl and etcdutl
+//   quorate-v0.1.0-portable-amd64.tar.gz       the same with its own C and C++ libraries
 //   etcd-server_3.7.5+quorate0.1.0_amd64.deb   the same with a systemd unit, for Debian and Ubuntu
 //   quorate-v0.1.0-oci.tar                     a container image
 //   quorate-v0.1.0-chart.tgz                   the Helm chart
@@ -31,7 +32,9 @@ import {
 } from "./release/binaries.ts";
 import { createArchive, sha256 } from "./release/common.ts";
 import { buildDebianPackage } from "./release/debian.ts";
-import { baseLibraries, ImageBuilder } from "./release/image.ts";
+import { ImageBuilder } from "./release/image.ts";
+import { baseLibraries } from "./release/libraries.ts";
+import { stagePortable } from "./release/portable.ts";
 import { run } from "./run.ts";
 
 /** Copied into each archive under the same path. */
@@ -69,7 +72,10 @@ async function buildRelease(outdir: string): Promise<void> {
     createArchive(`${staging}.tar.xz`, outdir, name);
     buildDebianPackage(arch, staging, outdir);
     await image.add(arch, staging);
-    rmSync(staging, { recursive: true });
+    const portable = `quorate-v${PRODUCT_VERSION}-portable-${arch}`;
+    await stagePortable(arch, staging, join(outdir, portable));
+    createArchive(join(outdir, `${portable}.tar.gz`), outdir, portable);
+    for (const folder of [staging, join(outdir, portable)]) rmSync(folder, { recursive: true });
   }
   image.write(join(outdir, `quorate-v${PRODUCT_VERSION}-oci.tar`));
   stageChart(join(outdir, "quorate"));
@@ -129,7 +135,7 @@ function createSbom(): object {
         purl: packageUrl(name, version),
         licenses: [{ expression: license }],
       })),
-      // Only the container image contains these.
+      // Only the container image and the portable archive contain these.
       ...baseLibraries().map(({ name, version }) => ({
         type: "library",
         name,

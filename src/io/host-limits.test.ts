@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { findLimitFiles, lowestLimit, mappableBytes } from "./host-limits.ts";
+import { cpuLimitCores, findLimitFiles, lowestLimit, mappableBytes } from "./host-limits.ts";
 
 const V1_UNLIMITED = "9223372036854771712\n";
 const v1Mount = (root: string): string =>
@@ -55,6 +55,24 @@ test("the limit on tasks has the same file name in both cgroup versions", () => 
     findLimitFiles("pids", (path) => (path === "/proc/self/cgroup" ? groups : mounts));
   assert.deepEqual(filesOf("0::/a\n"), ["/cg/a/pids.max", "/cg/pids.max"]);
   assert.deepEqual(filesOf("8:cpu,pids:/a\n0::/\n"), ["/pids/a/pids.max", "/pids/pids.max"]);
+});
+
+test("the CPU quota is the lowest of the cgroup and its ancestors, in both versions", () => {
+  const mounts = `${V2_MOUNT}41 36 0:37 / /cpu rw - cgroup cgroup rw,cpu,cpuacct\n`;
+  const files: Record<string, string> = {
+    "/proc/self/mountinfo": mounts,
+    "/cg/a/b/cpu.max": "max 100000\n",
+    "/cg/a/cpu.max": "15000 100000\n",
+    "/cpu/a/b/cpu.cfs_quota_us": "-1\n",
+    "/cpu/a/b/cpu.cfs_period_us": "100000\n",
+    "/cpu/a/cpu.cfs_quota_us": "25000\n",
+    "/cpu/a/cpu.cfs_period_us": "50000\n",
+  };
+  const coresOf = (groups: string): number =>
+    cpuLimitCores((path) => (path === "/proc/self/cgroup" ? groups : (files[path] ?? "")));
+  assert.equal(coresOf("0::/a/b\n"), 0.15);
+  assert.equal(coresOf("3:cpuset:/c\n4:cpu,cpuacct:/a/b\n0::/\n"), 0.5);
+  assert.equal(coresOf("0::/other\n"), Infinity);
 });
 
 test("mappings are limited by RLIMIT_DATA, and by the commit limit only if it is enforced", () => {

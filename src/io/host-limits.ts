@@ -54,6 +54,20 @@ export function threadLimit(): number {
   return process.getuid!() === 0 ? ofCgroup : Math.min(ofCgroup, resourceLimit("Max processes"));
 }
 
+/** Returns the lowest CPU quota of this process's cgroup and its ancestors, in cores. */
+export function cpuLimitCores(read: ReadText = readOrEmpty): number {
+  let lowest = Number.POSITIVE_INFINITY;
+  for (const file of findLimitFiles("cpu", read)) {
+    // cgroup v2 has both numbers in cpu.max, and v1 has a file for each.
+    const v1 = (name: string): string => read(join(dirname(file), `cpu.cfs_${name}_us`)).trim();
+    const text = read(file) || `${v1("quota")} ${v1("period")}`;
+    // Without a limit, the quota is "max" or -1.
+    const [quotaUs = 0, periodUs = 0] = text.split(" ").map(Number);
+    if (quotaUs > 0 && periodUs > 0) lowest = Math.min(lowest, quotaUs / periodUs);
+  }
+  return lowest;
+}
+
 /** Returns a soft limit of getrlimit(2), by its name in /proc/self/limits. */
 export function resourceLimit(name: string, read: ReadText = readOrEmpty): number {
   const limit = new RegExp(`^${name}\\s+(\\d+)`, "m").exec(read("/proc/self/limits"))?.[1];
@@ -66,7 +80,7 @@ export function sizeField(text: string, name: string): number {
 }
 
 /** Returns the files that hold the hard limits of this process's cgroup and its ancestors. */
-export function findLimitFiles(controller: "memory" | "pids", read: ReadText): string[] {
+export function findLimitFiles(controller: "cpu" | "memory" | "pids", read: ReadText): string[] {
   const groups = read("/proc/self/cgroup");
   // A host may use both cgroup v1 and v2. If a v1 line lists the controller, v1 applies.
   const v1Group = new RegExp(`^\\d+:[^:]*\\b${controller}\\b[^:]*:(.*)`, "m").exec(groups)?.[1];

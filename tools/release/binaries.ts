@@ -139,7 +139,8 @@ export function buildExecutable(
     output: "sea.blob",
     disableExperimentalSEAWarning: true,
     // SIGUSR1 opens the debugger until our handler is installed, so give it an unbindable address.
-    execArgv: ["--inspect-port=192.0.2.1:9229"],
+    // Without --use-openssl-ca, loading node:tls parses all built-in root certificates.
+    execArgv: ["--inspect-port=192.0.2.1:9229", "--use-openssl-ca"],
     // Ignore NODE_OPTIONS, which is meant for other applications.
     execArgvExtension: "none",
     assets: {
@@ -150,7 +151,9 @@ export function buildExecutable(
   writeFileSync(join(bundleDir, "sea.json"), JSON.stringify(config));
   run(...commandOn(target, node, ["--experimental-sea-config", "sea.json"]), { cwd: bundleDir });
   const executable = join(bundleDir, "etcd");
-  copyFileSync(node, executable);
+  // Strip first, because strip(1) corrupts the layout that postject writes.
+  if (arch === hostArchitecture()) run("strip", ["--strip-all", "-o", executable, node]);
+  else copyFileSync(node, executable);
   const postject = join(installRuntimes(arch), "postject/dist/cli.js");
   const blob = join(bundleDir, config.output);
   const fuse = "NODE_SEA_FUSE_fce680ab2cc467b6e072b8b5df1996b2";

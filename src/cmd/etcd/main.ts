@@ -11,6 +11,7 @@ import {
   StartupAborted,
 } from "../../daemon/load-config.ts";
 import { onProxyReady, processHost, StopSignals } from "../../daemon/process.ts";
+import { tuneForSmallCpu } from "../../daemon/small-cpu.ts";
 import { fatalErrorText } from "../../daemon/telemetry/fatal-error.ts";
 import { createLogger } from "../../daemon/telemetry/logger.ts";
 import { setProgrammingErrorHandler } from "../../io/task.ts";
@@ -75,6 +76,7 @@ async function run(signals: StopSignals): Promise<void> {
     ...processHost(signals, log),
     onOpened(record: typeof recordExit) {
       recordExit = record;
+      tuneForSmallCpu();
     },
     // The member restarts inside this process to recover from corruption or eviction. The restart
     // must not repeat --force-new-cluster, which would remove any members added since startup.

@@ -74,7 +74,6 @@ function readCas(profile: Section): Buffer[] {
   const bundle = process.env["AWS_CA_BUNDLE"] || profile["ca_bundle"];
   if (bundle) return [readCaBundle(bundle)];
   const system = systemCas();
-  if (system === undefined) return [];
   // Node.js adds these only to its built-in CAs.
   const extra = process.env["NODE_EXTRA_CA_CERTS"];
   return extra ? [system, readCaBundle(extra)] : [system];
@@ -93,7 +92,7 @@ function createClient(location: S3Location, settings: Settings): S3Client {
     profile["region"] ||
     (hasCustomEndpoint ? DEFAULT_REGION : undefined);
   const style = profile["s3.addressing_style"];
-  const secureContext = makeContext(cas.length > 0 ? { ca: cas } : {});
+  const secureContext = makeContext({ ca: cas });
   const client = new S3Client({
     ...(endpoint === undefined ? {} : { endpoint }),
     ...(region === undefined ? {} : { region }),

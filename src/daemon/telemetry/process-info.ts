@@ -85,6 +85,11 @@ export function collectYoungGeneration(): void {
   garbageCollector()({ type: "minor" });
 }
 
+/** Runs a full collection. */
+export function collectAllGenerations(): void {
+  garbageCollector()();
+}
+
 function garbageCollector(): GcFunction {
   if (cachedGc === undefined) {
     setFlagsFromString("--expose-gc");

@@ -6,7 +6,7 @@ import type { SecureContext } from "node:tls";
 import { nodeCrypto, nodeTls } from "../lazy-node.ts";
 import { sniOption, tcpOptions } from "../tcp.ts";
 import { expiryError, hostnameError } from "../tls/certificate-checks.ts";
-import { GO_SECURITY_LEVEL, hasCertificate, makeContext } from "../tls/context.ts";
+import { GO_SECURITY_LEVEL, hasCertificate, makeContext, systemCas } from "../tls/context.ts";
 import { tlsErrorText, verificationError } from "../tls/tls-error-text.ts";
 import { arrangeCas } from "../tls/trust-store.ts";
 
@@ -119,7 +119,11 @@ export function cachedSecureContext(tls: ClientTls): SecureContext {
   const texts = [tls.ca, tls.cert, tls.key].map(read);
   const last = contextCache.get(tls);
   if (last?.texts.every((text, at) => isEqual(text, texts[at])) === true) return last.context;
-  const [ca, cert, key] = texts;
+  const [configuredCa, cert, key] = texts;
+  // The release executable starts Node.js without its built-in CAs, which take long to parse.
+  const needsCas =
+    tls.rejectUnauthorized !== false && process.execArgv.includes("--use-openssl-ca");
+  const ca = configuredCa ?? (needsCas ? systemCas() : undefined);
   const options = {
     // As in Go, every certificate in the bundle is a trust anchor, even an intermediate CA.
     allowPartialTrustChain: true,

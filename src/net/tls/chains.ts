@@ -1,14 +1,15 @@
 // Relates certificates to the CAs that signed them, for reports and configuration checks. Whether a
 // connection is accepted is decided by OpenSSL alone.
 
-import { X509Certificate } from "node:crypto";
+import type { X509Certificate } from "node:crypto";
+import { nodeCrypto } from "../lazy-node.ts";
 import { PEM_CERTIFICATE_PATTERN } from "./certificate-checks.ts";
 import { readTlsFile } from "./read-tls-file.ts";
 
 /** Returns the certificates in a PEM file. @throws Error if it is unreadable or malformed */
 export function readCertificates(path: string): X509Certificate[] {
   const pems = readTlsFile(path).toString("latin1").match(PEM_CERTIFICATE_PATTERN) ?? [];
-  return pems.map((pem) => new X509Certificate(pem));
+  return pems.map((pem) => new (nodeCrypto().X509Certificate)(pem));
 }
 
 /** Returns the subject on one line, such as "O=example, CN=etcd-ca". */

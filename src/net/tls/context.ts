@@ -1,8 +1,7 @@
 // Builds OpenSSL context options from flags and files.
 
-import { createPrivateKey, X509Certificate } from "node:crypto";
 import type { SecureContext, SecureContextOptions } from "node:tls";
-import { nodeTls } from "../lazy-node.ts";
+import { nodeCrypto, nodeTls } from "../lazy-node.ts";
 import { RevocationList } from "./certificate-checks.ts";
 import { checkOptions, requiresClientCertificate, type TlsOptions } from "./options.ts";
 import { readTlsFile } from "./read-tls-file.ts";
@@ -98,6 +97,7 @@ function readPair(certFile: string, keyFile: string): KeyPair {
     checkPem(pair.key, "key");
     // Check the match here, because OpenSSL would accept an RSA certificate with an EC key: it
     // stores a separate certificate and key for each key type.
+    const { createPrivateKey, X509Certificate } = nodeCrypto();
     if (new X509Certificate(pair.cert).checkPrivateKey(createPrivateKey(pair.key))) return;
     throw new Error("tls: private key does not match public key");
   });
@@ -127,7 +127,7 @@ function readPem(path: string): Buffer {
   return content;
 }
 
-function trustedCas(trustedCaFile: string): Buffer | undefined {
+function trustedCas(trustedCaFile: string): Buffer {
   return trustedCaFile === "" ? systemCas() : readCaBundle(trustedCaFile);
 }
 
@@ -180,10 +180,10 @@ const SYSTEM_CA_PATHS: readonly string[] = [
 ];
 
 /**
- * Returns the system's CA bundle, or undefined to fall back to Node's built-in list. Like Go, we
- * prefer the system's bundle, because Node's list lacks private CAs installed on the host.
+ * Returns the system's CA bundle, or else Node's built-in list. Like Go, we prefer the system's
+ * bundle, because Node's list lacks private CAs installed on the host.
  */
-export function systemCas(): Buffer | undefined {
+export function systemCas(): Buffer {
   const chosen = process.env["SSL_CERT_FILE"] ?? "";
   for (const path of chosen === "" ? SYSTEM_CA_PATHS : [chosen]) {
     try {
@@ -192,7 +192,7 @@ export function systemCas(): Buffer | undefined {
       // Try the next location.
     }
   }
-  return undefined;
+  return Buffer.from(nodeTls().rootCertificates.join("\n"));
 }
 
 // The code below translates Go's (IANA) cipher suite names into OpenSSL's, for --cipher-suites.

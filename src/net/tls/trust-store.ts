@@ -11,8 +11,9 @@
 //
 // No key is trusted that the bundle does not list.
 
-import { X509Certificate } from "node:crypto";
+import type { X509Certificate } from "node:crypto";
 import { minOf } from "../../base/lists.ts";
+import { nodeCrypto } from "../lazy-node.ts";
 import { PEM_CERTIFICATE_PATTERN } from "./certificate-checks.ts";
 import { isSignedBy } from "./chains.ts";
 
@@ -114,7 +115,7 @@ function parse(pem: Buffer): X509Certificate[] {
   const blocks = pem.toString("latin1").match(PEM_CERTIFICATE_PATTERN) ?? [];
   if (blocks.length > MAX_ARRANGED_CAS) return [];
   try {
-    return blocks.map((block) => new X509Certificate(block));
+    return blocks.map((block) => new (nodeCrypto().X509Certificate)(block));
   } catch {
     // OpenSSL decides what to make of a malformed bundle.
     return [];

@@ -128,7 +128,7 @@ test("reclaim stops at the first problem", async () => {
   const corrupt = await run(words, cluster({ errors: ["alarm:CORRUPT"] }));
   assert.equal(corrupt.code, 1);
   assert.match(plainErrors(corrupt), /m2 reports alarm:CORRUPT\. Nothing was changed/);
-  assert.deepEqual(methodsOf(corrupt), READ_ONLY);
+  assert.deepEqual(methodsOf(corrupt), ["Alarm", "MemberList", "Status"]);
   const full = await run(words, cluster({ sizeAfter: 9500 }));
   assert.match(plainErrors(full), /step 3 failed: m2 still uses 9\.5 kB of its 10 kB quota/);
   assert.ok(!methodsOf(full).includes("LeaseGrant"));
