@@ -163,19 +163,13 @@ export class State {
    * `records` is the snapshot's database. By the time `replace` is called, `this.records` must have
    * the same content.
    */
-  prepareReplacement(records: RecordStore, checkpoint?: CheckpointSource): KeySpaceLoader {
+  prepareReplacement(records: RecordStore): KeySpaceLoader {
     const { log, minLeaseTtl } = this.#options;
     // The loader fills `leases` and `authStore` from the snapshot's `records`. Their constructors
     // get `this.records`, because that is the store in use after `replace`.
     const leases = new Leases(this.records, minLeaseTtl);
     const authStore = new AuthStore(this.records, log);
-    return new KeySpaceLoader(
-      newMvcc(this.#options, records, leases),
-      leases,
-      authStore,
-      log,
-      checkpoint,
-    );
+    return new KeySpaceLoader(newMvcc(this.#options, records, leases), leases, authStore, log);
   }
 
   /**
@@ -372,12 +366,6 @@ export class KeySpaceLoader {
     this.leases = leases;
     this.authStore = authStore;
     this.#restore = new Restore(mvcc, log, checkpoint);
-  }
-
-  /** Does the part of `load` that needs only the checkpoint, not the records. It is optional. */
-  *preloadCheckpoint(): Steps {
-    yield* this.#restore.loadCheckpoint();
-    yield* this.mvcc.index.fillHashTable();
   }
 
   /** The number of records read so far. */

@@ -33,13 +33,6 @@ export class BackendSnapshot {
    * is not part of the snapshot.
    */
   readonly sizeBytes: number;
-  /**
-   * The ID of the checkpoint file (a saved copy of the key index) that is valid for this state, or
-   * 0 if there is none. See `Backend.checkpointId`.
-   */
-  readonly checkpointId: number;
-  /** The ID of the transaction that committed this state. It increases with every commit. */
-  readonly txid: number;
   /** Index and term of the last log entry that this state contains. */
   readonly appliedIndex: number;
   readonly term: number;
@@ -58,14 +51,9 @@ export class BackendSnapshot {
     this.#clock = clock;
     this.#metrics = metrics;
     this.#startedMs = clock.monotonicMs();
-    ({
-      checkpointId: this.checkpointId,
-      appliedIndex: this.appliedIndex,
-      term: this.term,
-    } = readStoreSummary(store));
+    ({ appliedIndex: this.appliedIndex, term: this.term } = readStoreSummary(store));
     const { view } = store.db;
     const { meta } = view;
-    this.txid = meta.txid;
     this.sizeBytes = meta.pageCount * meta.pageSize;
     this.#metaPages = new Uint8Array(2 * meta.pageSize);
     this.#metaPages.set(encodeMetaPage(meta, 0));

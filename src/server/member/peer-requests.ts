@@ -10,8 +10,6 @@
 //   /quorate/rpc/           peer-methods.ts
 //   /quorate/leases         leases/renewal-batch.ts
 //   /quorate/join/          auto-join/protocol.ts
-//
-// Requests for snapshot chunks are handled before they get here (snapshots/chunked-fetch.ts).
 
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import type { Logger } from "../../base/log.ts";

@@ -69,7 +69,7 @@ export class Repair {
     const { clock, snapshots } = this.#deps;
     for (let attempts = 0; ; attempts++) {
       const delayMs = Math.min(MAX_RETRY_MS, MIN_RETRY_MS * 2 ** Math.max(0, attempts - 1));
-      // A transfer that seemed to have failed may still be resumed and complete.
+      // A transfer that seemed to have failed may still complete.
       yield* this.#unlessReceived(sleep(clock, delayMs));
       snapshots().isSuspended = true;
       const result = yield* attempt(this.#fetchSnapshot(attempts));

@@ -341,7 +341,7 @@ export class Peers implements PeerHandlers {
     if (isForRepair(message) && !this.#deps.isRepairing) {
       return new RejectingSink(new Error("this member is not quarantined"));
     }
-    return this.#deps.receiver.receive(message, this.#peerUrls.get(message.from) ?? []);
+    return this.#deps.receiver.receive(message);
   }
 
   onUnreachable(id: bigint): void {
@@ -369,8 +369,7 @@ export class Peers implements PeerHandlers {
   }
 
   onRequest(request: PeerRequest, respond: (response: PeerResponse) => void): void {
-    const { sender, handleRequest } = this.#deps;
-    if (!sender.tryHandleChunkRequest(request, respond)) handleRequest(request, respond);
+    this.#deps.handleRequest(request, respond);
   }
 
   #isAcceptable({ from, to }: Message): boolean {

@@ -1,7 +1,7 @@
 // Writes checkpoints: files next to the database that hold a copy of the in-memory key index
 // (state/mvcc/index-checkpoint.ts). They exist so that startup need not read every record. A
-// checkpoint is written at shutdown, before the database is sent to a follower, and periodically to
-// speed up the restart after a crash.
+// checkpoint is written at shutdown, and periodically to speed up the restart after a crash. It
+// never leaves this member.
 //
 //   write and sync the file ─► commit its ID in the database ─► remove the previous file
 //
@@ -20,7 +20,7 @@ import { GeneratorJob, STEP_US, type Steps } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import { type Clock, type Disk, type Random, removeQuietly } from "../../io/io.ts";
 import { repeat } from "../../io/supervise.ts";
-import { attempt, Condition, runJob, type Task, type TaskScope, waitFor } from "../../io/task.ts";
+import { attempt, runJob, type Task, type TaskScope, waitFor } from "../../io/task.ts";
 import type { IndexCheckpointWriter } from "../../state/mvcc/index-checkpoint.ts";
 import type { State, StateLoader } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
@@ -33,9 +33,9 @@ const PREFIX = "quorate-index-";
 const ID_RANGE = 2 ** 48;
 /**
  * A checkpoint is due when the records written since the previous one exceed a size threshold. At
- * shutdown and before a transfer to a follower, that threshold is divided by this factor.
+ * shutdown, that threshold is divided by this factor.
  */
-const ON_DEMAND_THRESHOLD_DIVISOR = 64;
+const SHUTDOWN_THRESHOLD_DIVISOR = 64;
 /** How often to check whether a checkpoint is due. */
 const INTERVAL_MS = 10_000;
 /**
@@ -56,12 +56,6 @@ const JOURNAL_THRESHOLD_DIVISOR = 256;
 const JOURNAL_DISCARD_FACTOR = 4;
 /** Estimated checkpoint size per key of typical length. */
 const CHECKPOINT_BYTES_PER_KEY = 150;
-/**
- * The minimum cost of checkpointing one key, expressed in bytes of records read. `saveForFollower`
- * adds this cost to its threshold, so that it skips a checkpoint that would take longer than
- * letting the follower read the records.
- */
-const READ_BYTES_PER_KEY = 16;
 
 interface IndexCheckpointerDeps {
   readonly clock: Clock;
@@ -87,19 +81,18 @@ export class IndexCheckpointer {
   #tookMs = 0;
   /** The value of `backend.writtenBytes` when writing of the latest completed checkpoint began. */
   #writtenBytesAtCheckpoint: number;
-  /** The ID of the latest checkpoint that this object wrote, or 0 if there is none. */
-  #writtenId = 0;
-  /** The ID of the checkpoint that `#writtenId` replaced, or 0. */
+  /** The ID of this member's latest checkpoint, or 0 if there is none. */
+  #latestId: number;
+  /** The ID of the checkpoint that `#latestId` replaced, or 0. */
   #replacedId = 0;
   #isSaving = false;
   /** Set at shutdown, when encoding a checkpoint no longer has to yield after every few keys. */
   #isShuttingDown = false;
-  /** Notified when `#isSaving` becomes false. */
-  readonly #saved = new Condition();
 
   constructor(deps: IndexCheckpointerDeps) {
     this.#deps = deps;
     this.#random = deps.random.fork("saved index");
+    this.#latestId = deps.backend.checkpointId;
     this.#writtenBytesAtCheckpoint = deps.backend.writtenBytes - deps.startupReadBytes;
   }
 
@@ -110,12 +103,11 @@ export class IndexCheckpointer {
     );
   }
 
-  /** Called when the leader's database, possibly with a checkpoint, has replaced this member's. */
+  /** Called when the leader's database has replaced this member's. */
   onSnapshotInstalled(): void {
-    // The installer removes old checkpoints when it begins, but one may have been written since.
-    removeUnusedCheckpoint(this.#deps, this.#writtenId);
-    this.#writtenBytesAtCheckpoint = this.#deps.backend.writtenBytes;
-    this.#buildHashTable();
+    // The new database names the leader's checkpoint, which this member does not have.
+    this.#deps.backend.setCheckpointId(0);
+    removeUnusedCheckpoint(this.#deps, this.#latestId);
   }
 
   /**
@@ -170,25 +162,7 @@ export class IndexCheckpointer {
     // A checkpoint that shutdown could not cancel is stuck on the disk.
     if (this.#isSaving) return;
     this.#isShuttingDown = true;
-    yield* this.#saveIfAboveThreshold(MAX_STARTUP_READ_BYTES / ON_DEMAND_THRESHOLD_DIVISOR);
-  }
-
-  /** Writes a checkpoint if that is faster than having a follower read the records. */
-  saveForFollower(): Task {
-    const { keyCount } = this.#deps.state.mvcc.index;
-    return this.#saveIfAboveThreshold(
-      MAX_STARTUP_READ_BYTES / ON_DEMAND_THRESHOLD_DIVISOR + READ_BYTES_PER_KEY * keyCount,
-    );
-  }
-
-  /**
-   * Writes a checkpoint if more than `thresholdBytes` of records are newer than the current
-   * checkpoint. A checkpoint that is being written may be far behind or become invalid, so the
-   * condition is checked after that write completes.
-   */
-  *#saveIfAboveThreshold(thresholdBytes: number): Task {
-    yield* this.#saved.until(() => !this.#isSaving);
-    if (this.#uncheckpointedBytes <= thresholdBytes) return;
+    if (this.#uncheckpointedBytes <= MAX_STARTUP_READ_BYTES / SHUTDOWN_THRESHOLD_DIVISOR) return;
     const error = yield* attempt(this.#save());
     if (error instanceof Error)
       this.#deps.log.warn("failed to write the index checkpoint", { error });
@@ -226,7 +200,6 @@ export class IndexCheckpointer {
     this.#endedAtMs = clock.monotonicMs();
     // A retry that the pause skipped would count as a success.
     this.#tookMs = error === undefined ? this.#endedAtMs - beganMs : 0;
-    this.#saved.notify();
     if (error instanceof Error) throw error;
   }
 
@@ -256,7 +229,7 @@ export class IndexCheckpointer {
     const { backend, state } = this.#deps;
     const previousId = backend.checkpointId;
     backend.setCheckpointId(id);
-    this.#writtenId = id;
+    this.#latestId = id;
     this.#replacedId = previousId;
     this.#writtenBytesAtCheckpoint = writtenBytes;
     state.mvcc.tombstoneJournal.checkpointRevision = revision;
@@ -272,12 +245,12 @@ function hasDiskSpace(disk: Disk, { snapDirectory }: DataDir, { mvcc }: State): 
   );
 }
 
-export function checkpointPath({ snapDirectory }: DataDir, id: number): string {
+function checkpointPath({ snapDirectory }: DataDir, id: number): string {
   return `${dirname(snapDirectory)}/${PREFIX}${id.toString(16).padStart(12, "0")}`;
 }
 
 /** Removes the file of checkpoint `id`, unless the database refers to it or `id` is 0. */
-export function removeUnusedCheckpoint(
+function removeUnusedCheckpoint(
   { backend, disk, dataDir }: Pick<IndexCheckpointerDeps, "backend" | "disk" | "dataDir">,
   id: number,
 ): void {

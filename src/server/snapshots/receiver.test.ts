@@ -16,7 +16,7 @@ const CHUNK = new Uint8Array(4 << 20);
 function transfer(availableBytes = Infinity) {
   const world = new SimWorld(1);
   const machine = world.machine(1n);
-  const { clock, disk, network } = machine.start();
+  const { clock, disk } = machine.start();
   const log = silentLogger;
   const dataDir = DataDir.open(disk, log, { dataDir: "/data", walDir: undefined });
   const syncs: Done[] = [];
@@ -28,20 +28,17 @@ function transfer(availableBytes = Infinity) {
   const receiver = new SnapshotReceiver({
     clock,
     disk,
-    network,
     dataDir,
     log,
-    memberId: 1n,
     tasks,
     raft: { commit: 0, step: () => assert.fail("raft got the snapshot") },
     metrics: new ServerMetrics(),
-    installer: { onCheckpointReceived: () => {}, onTransferEnded: () => {} },
     diskHang: { isHung: false },
     wake: () => {},
     onRepairSnapshot: () => assert.fail("the repair got the snapshot"),
   });
-  const message = { snapshot: { metadata: { index: 9 } }, context: new Uint8Array(16) } as Message;
-  const sink = receiver.receive(message, ["http://m2:2380"]);
+  const message = { snapshot: { metadata: { index: 9 } } } as Message;
+  const sink = receiver.receive(message);
   const results: (Error | null)[] = [];
   const done: Done = (error) => results.push(error);
   const write = (): void => {
@@ -73,13 +70,21 @@ test("a failed sync rejects the snapshot at the next chunk or at the end", () =>
   }
 });
 
-test("the file of a broken transfer is removed when its sync has ended", () => {
+test("the file of a canceled transfer is removed when its sync has ended", () => {
   const { tasks, sink, syncs, write, files } = transfer();
   write();
   tasks.cancel();
   sink.abort(new Error("unexpected EOF"));
   assert.equal(files().length, 1);
   syncs[0]!(null);
+  assert.deepEqual(files(), []);
+});
+
+test("the file of a broken transfer is removed without waiting for the leader", () => {
+  const { sink, syncs, write, files } = transfer();
+  write();
+  syncs[0]!(null);
+  sink.abort(new Error("unexpected EOF"));
   assert.deepEqual(files(), []);
 });
 
@@ -95,7 +100,7 @@ test("a transfer is rejected and its file removed before it fills the disk", () 
 test("a transfer is rejected if its file cannot be created", () => {
   const { disk, receiver, message, results, done } = transfer();
   disk.failAt("open", 1, "EIO");
-  const sink = receiver.receive(message, []);
+  const sink = receiver.receive(message);
   sink.write(CHUNK, done);
   sink.end(done);
   assert.deepEqual(

@@ -1,43 +1,38 @@
 // Receives a database snapshot from the leader. It is written to a temporary file, synced, verified
-// and renamed, and only then passed to Raft. If the connection breaks, this member fetches the rest
-// from the leader (chunked-fetch.ts). On any other failure, such as a full disk or corruption, the
-// transfer is rejected and the leader retries.
+// and renamed, and only then passed to Raft. On any failure, such as a broken connection, a full
+// disk or corruption, the file is removed and the leader starts again, as in etcd.
 //
 //   write … write ─► tmp-<index>.snap.db ─► sync ─► verify ─► <index>.snap.db ─► raft
 //
 // The file is synced every few megabytes, because syncing a gigabyte in one go would stall all
 // other disk writes.
-//
-// The member also fetches the leader's checkpoint. That is a saved copy of the key index, so the
-// member need not rebuild the index by reading every record.
 
 import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
-import { type Done, type File, removeQuietly, type SnapshotSink } from "../../io/io.ts";
+import {
+  type Clock,
+  type Disk,
+  type Done,
+  type File,
+  removeQuietly,
+  type SnapshotSink,
+} from "../../io/io.ts";
 import {
   all,
   attempt,
   Condition,
   finish,
-  race,
-  sleep,
   type Task,
   type TaskScope,
   withCleanup,
 } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
+import type { DataDir } from "../../storage/data-dir.ts";
 import { checkDiskSpace, WAL_RESERVE_BYTES } from "../../storage/disk-space.ts";
 import { openWithoutFreelist, readStoreSummary, type Store } from "../../storage/store.ts";
 import { verifyJob } from "../../storage/verify.ts";
 import type { Message, SnapshotMetadata } from "../../wire/generated/messages/raft.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
-import {
-  type FetchDeps,
-  type FetchSource,
-  fetchCheckpoint,
-  resumeDatabase,
-} from "./chunked-fetch.ts";
-import type { SnapshotInstaller } from "./install.ts";
 import { isForRepair } from "./sender.ts";
 
 /**
@@ -45,19 +40,16 @@ import { isForRepair } from "./sender.ts";
  * received while a sync is running, so that disk and network I/O overlap.
  */
 const SYNC_EVERY_BYTES = 4 * 1024 * 1024;
-/**
- * How long a follower that has the whole database waits for the checkpoint. This must be less than
- * one minute, the leader's timeout for the follower's response to the snapshot.
- */
-const CHECKPOINT_TIMEOUT_MS = 20_000;
 const STOPPING = "the member is stopping";
 
-interface SnapshotReceiverDeps extends FetchDeps {
+interface SnapshotReceiverDeps {
+  readonly clock: Clock;
+  readonly disk: Disk;
+  readonly dataDir: DataDir;
   readonly tasks: TaskScope;
   readonly log: Logger;
   readonly metrics: ServerMetrics;
   readonly raft: Pick<Raft, "commit" | "step">;
-  readonly installer: Pick<SnapshotInstaller, "onCheckpointReceived" | "onTransferEnded">;
   readonly diskHang: { readonly isHung: boolean };
   /** Notifies the Ready loop that Raft has work. */
   readonly wake: () => void;
@@ -71,14 +63,12 @@ interface SnapshotReceiverDeps extends FetchDeps {
 export class SnapshotReceiver {
   readonly #deps: SnapshotReceiverDeps;
   #transferCount = 0;
-  #lastTransfer: IncomingSnapshot | undefined;
 
   constructor(deps: SnapshotReceiverDeps) {
     this.#deps = deps;
   }
 
-  /** `urls` are the sender's peer URLs. */
-  receive(message: Message, urls: readonly string[]): SnapshotSink {
+  receive(message: Message): SnapshotSink {
     const { tasks, dataDir, diskHang } = this.#deps;
     const index = message.snapshot?.metadata?.index ?? 0;
     if (index === 0) return new RejectingSink(new Error("the snapshot message has no index"));
@@ -86,9 +76,7 @@ export class SnapshotReceiver {
     // Creating the file is synchronous, and would block the whole member.
     if (diskHang.isHung) return new RejectingSink(new Error("the disk is hung"));
     const path = `${dataDir.snapDirectory}/tmp-${index}-${this.#transferCount++}.snap.db`;
-    this.#lastTransfer?.supersede();
-    const transfer = new IncomingSnapshot(this.#deps, { message, urls, path });
-    this.#lastTransfer = transfer;
+    const transfer = new IncomingSnapshot(this.#deps, { message, path });
     tasks.spawn("snapshot receiver", transfer.run());
     return transfer.sink;
   }
@@ -152,12 +140,14 @@ class PullSink implements SnapshotSink {
   }
 
   /**
-   * Acknowledges the previous chunk. Returns the next one, or the error that broke the connection.
+   * Acknowledges the previous chunk, and returns the next one.
+   * @throws the error that broke the connection
    */
-  *next(): Task<Uint8Array | "end" | Error> {
+  *next(): Task<Uint8Array | "end"> {
     if (this.#incoming === undefined) this.#respond(null);
     yield* this.#changed.until(() => (this.#incoming ?? this.#abortError) !== undefined);
-    const item = this.#incoming ?? this.#abortError!;
+    const item = this.#incoming;
+    if (item === undefined) throw this.#abortError;
     this.#incoming = undefined;
     return item;
   }
@@ -181,38 +171,23 @@ class IncomingSnapshot {
   readonly #deps: SnapshotReceiverDeps;
   readonly #message: Message;
   readonly #metadata: SnapshotMetadata;
-  readonly #source: FetchSource;
   /** The temporary file. */
   readonly #path: string;
-  readonly #changed = new Condition();
   #sizeBytes = 0;
   #hasWholeDatabase = false;
-  #isSuperseded = false;
 
-  constructor(
-    deps: SnapshotReceiverDeps,
-    { message, urls, path }: { message: Message; urls: readonly string[]; path: string },
-  ) {
+  constructor(deps: SnapshotReceiverDeps, { message, path }: { message: Message; path: string }) {
     this.#deps = deps;
     this.#message = message;
     this.#metadata = message.snapshot!.metadata!;
-    // The leader requires this secret in requests for the checkpoint and the rest of the database.
-    this.#source = { urls, secret: message.context };
     this.#path = path;
   }
 
-  /** Called when a newer transfer begins. Stops fetching the checkpoint and the database. */
-  supersede(): void {
-    this.#isSuperseded = true;
-    this.#changed.notify();
-  }
-
   *run(): Task {
-    const { disk, log, raft, installer, wake, onRepairSnapshot } = this.#deps;
+    const { disk, log, raft, wake, onRepairSnapshot } = this.#deps;
     let result: Error | null = new Error(STOPPING);
     try {
       const error = yield* attempt(this.#save());
-      installer.onTransferEnded();
       result = error instanceof Error ? error : null;
       if (result === null) {
         if (isForRepair(this.#message)) onRepairSnapshot(this.#metadata);
@@ -220,21 +195,17 @@ class IncomingSnapshot {
         wake();
       } else if (this.#hasWholeDatabase)
         log.warn("failed to save incoming database snapshot", { error });
-      else this.#warn(result);
+      else log.warn("failed to receive a database snapshot", { path: this.#path, error });
     } finally {
       removeQuietly(disk, this.#path);
       this.sink.close(result);
     }
   }
 
-  #warn(error: Error): void {
-    this.#deps.log.warn("failed to receive a database snapshot", { path: this.#path, error });
-  }
-
   /** Stores the verified database under its final name, unless the snapshot is obsolete. */
   *#save(): Task {
     const { disk, dataDir, log } = this.#deps;
-    yield* all([this.#receiveDatabase(), this.#receiveCheckpoint()]);
+    yield* this.#receiveDatabase();
     if (this.#isObsolete) return;
     const store = openWithoutFreelist({ disk, path: this.#path });
     // Wait for the lock to be released, because the next user of the file fails if it is locked.
@@ -246,21 +217,6 @@ class IncomingSnapshot {
     log.info("saved database snapshot to disk", { path, bytes: this.#sizeBytes });
   }
 
-  /** The member continues without the checkpoint after any error. */
-  *#receiveCheckpoint(): Task {
-    const id = yield* race<unknown>([
-      attempt(fetchCheckpoint(this.#deps, this.#source)),
-      this.#checkpointTimeout(),
-      this.#changed.until(() => this.#isSuperseded),
-    ]);
-    if (typeof id === "number") this.#deps.installer.onCheckpointReceived(id);
-  }
-
-  *#checkpointTimeout(): Task {
-    yield* this.#changed.until(() => this.#hasWholeDatabase);
-    yield* sleep(this.#deps.clock, CHECKPOINT_TIMEOUT_MS);
-  }
-
   *#receiveDatabase(): Task {
     const { disk, clock, metrics } = this.#deps;
     const beganMs = clock.monotonicMs();
@@ -270,9 +226,7 @@ class IncomingSnapshot {
       let status: unknown = yield* this.#receiveBatch(file);
       while (status === "more")
         [, status] = yield* all<unknown>([sync(file), this.#receiveBatch(file)]);
-      if (status instanceof Error) yield* this.#fetchRest(file, status);
       this.#hasWholeDatabase = true;
-      this.#changed.notify();
       const syncBeganMs = clock.monotonicMs();
       yield* sync(file);
       const nowMs = clock.monotonicMs();
@@ -283,8 +237,8 @@ class IncomingSnapshot {
     }
   }
 
-  /** Writes chunks until a sync is due. If the connection breaks, returns its error. */
-  *#receiveBatch(file: File): Task<"more" | "end" | Error> {
+  /** Writes chunks until a sync is due. */
+  *#receiveBatch(file: File): Task<"more" | "end"> {
     const { disk, dataDir } = this.#deps;
     // The leader does not announce the size, so check the free space before each batch.
     const what = "the next chunk of the leader's database";
@@ -292,23 +246,11 @@ class IncomingSnapshot {
     const untilBytes = this.#sizeBytes + SYNC_EVERY_BYTES;
     while (this.#sizeBytes < untilBytes) {
       const chunk = yield* this.sink.next();
-      if (chunk === "end" || chunk instanceof Error) return chunk;
+      if (chunk === "end") return chunk;
       yield* finish((done) => file.write(chunk, this.#sizeBytes, done));
       this.#sizeBytes += chunk.length;
     }
     return "more";
-  }
-
-  *#fetchRest(file: File, connectionError: Error): Task {
-    const fields = { path: this.#path, "received-bytes": this.#sizeBytes };
-    this.#warn(connectionError);
-    this.#deps.log.info("fetching the rest of the database snapshot", fields);
-    yield* race([
-      resumeDatabase(this.#deps, this.#source, file),
-      this.#changed.until(() => this.#isSuperseded),
-    ]);
-    if (this.#isSuperseded) throw new Error("a newer snapshot is being received");
-    this.#sizeBytes = file.sizeBytes();
   }
 
   /**

@@ -9,26 +9,19 @@
 //
 // A member that may have diverged sends no snapshot, because the recipient would inherit its data.
 //
-// The steps of a transfer are below. An index checkpoint is a saved copy of the key index. It is
-// written only if that is faster than having the follower rebuild the index from the database.
-//
-//   MsgSnap ─► index checkpoint ─► openSnapshot ─► network.sendSnapshot ─► raft.reportSnapshot
+//   MsgSnap ─► check the source ─► openSnapshot ─► network.sendSnapshot ─► raft.reportSnapshot
 
 import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
-import type { Clock, Disk, Network, PeerRequest, PeerResponse, Random } from "../../io/io.ts";
-import { attempt, Condition, race, type Task, type TaskScope } from "../../io/task.ts";
+import type { Network, SnapshotSource } from "../../io/io.ts";
+import { attempt, Condition, race, type Task, type TaskScope, waitFor } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { idText } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
-import type { DataDir } from "../../storage/data-dir.ts";
 import { encodeV2Store } from "../../storage/snapshot/v2-store.ts";
 import { type Message, MessageType, newMessage } from "../../wire/generated/messages/raft.ts";
-import { textResponse } from "../peer-http.ts";
-import { OutgoingSnapshot, parseFetch, TRANSFER_SECRET_BYTES } from "./chunked-fetch.ts";
-import type { IndexCheckpointer } from "./index-checkpointer.ts";
 import type { WalCatchUp } from "./wal-catch-up.ts";
 
 /**
@@ -52,18 +45,12 @@ export interface SourceCheck {
 interface SnapshotSenderDeps {
   readonly sourceCheck: SourceCheck;
   readonly log: Logger;
-  readonly clock: Clock;
   readonly tasks: TaskScope;
-  readonly random: Random;
-  readonly disk: Disk;
-  readonly dataDir: DataDir;
   readonly network: Network;
   readonly raft: Raft;
   readonly state: State;
   readonly backend: Backend;
-  readonly checkpointer: Pick<IndexCheckpointer, "saveForFollower">;
   readonly catchUp: Pick<WalCatchUp, "onSnapshotStarted">;
-  readonly peerStatus: { runsEtcd(id: bigint): boolean };
   readonly memberId: bigint;
   /** Notifies the Ready loop that Raft has work. */
   readonly wake: () => void;
@@ -74,9 +61,8 @@ type TransferResult = "sent" | "failed" | "superseded";
 
 export class SnapshotSender {
   readonly #deps: SnapshotSenderDeps;
-  readonly #random: Random;
   /** The databases being sent, by recipient. */
-  readonly #outgoing = new Map<string, OutgoingSnapshot>();
+  readonly #outgoing = new Map<bigint, BackendSnapshot>();
   /** The transfers in progress, including those that are still being prepared. */
   readonly #inFlight = new Set<Message>();
   /** The index of the last configuration change. */
@@ -86,7 +72,6 @@ export class SnapshotSender {
 
   constructor(deps: SnapshotSenderDeps) {
     this.#deps = deps;
-    this.#random = deps.random.fork("snapshot transfer secrets");
   }
 
   onConfigurationChanged(index: number): void {
@@ -120,19 +105,6 @@ export class SnapshotSender {
     return [...this.#inFlight].some(({ to }) => to === id);
   }
 
-  /**
-   * Handles a follower's request for a chunk of the database that is being sent to it. Returns
-   * false for any other request.
-   */
-  tryHandleChunkRequest(request: PeerRequest, respond: (response: PeerResponse) => void): boolean {
-    const fetchRequest = parseFetch(request);
-    if (fetchRequest === undefined) return false;
-    const outgoing = this.#outgoing.get(fetchRequest.member);
-    if (outgoing === undefined) respond(textResponse(404, "404 page not found"));
-    else outgoing.handleFetch(fetchRequest, respond);
-    return true;
-  }
-
   *#sendAndReport(message: Message): Task {
     const { raft, wake } = this.#deps;
     let result: TransferResult;
@@ -148,11 +120,9 @@ export class SnapshotSender {
   }
 
   *#send(message: Message): Task<TransferResult> {
-    const { backend, checkpointer, log, peerStatus, sourceCheck } = this.#deps;
+    const { backend, log, sourceCheck } = this.#deps;
     const rejection = yield* attempt(sourceCheck.checkSnapshotSource(message.to));
     if (rejection instanceof Error) return "failed";
-    // etcd cannot use a checkpoint, so waiting for one would only delay its recovery.
-    if (!peerStatus.runsEtcd(message.to)) yield* checkpointer.saveForFollower();
     for (let count = 0; count < MAX_PIN_ATTEMPTS; count++) {
       const database = yield* attempt(backend.openSnapshot());
       if (database instanceof Error) {
@@ -180,7 +150,7 @@ export class SnapshotSender {
     const term = isForRepair(message) ? database.term : raft.pastTermAt(index);
     // A repair must not supersede a transfer whose result Raft is waiting for.
     const isWanted = isForRepair(message)
-      ? !this.#outgoing.has(idText(message.to))
+      ? !this.#outgoing.has(message.to)
       : raft.isLeader && raft.term === message.term && term >= 0;
     if (!isWanted || this.#deps.sourceCheck.mayHaveDiverged) return false;
     const { members } = state;
@@ -199,30 +169,36 @@ export class SnapshotSender {
 
   *#transfer(message: Message, database: BackendSnapshot): Task<TransferResult> {
     const { log, memberId, network, sourceCheck } = this.#deps;
-    const to = idText(message.to);
+    const { to } = message;
     log.info("sending merged snapshot", {
       from: idText(memberId),
-      to,
+      to: idText(to),
       "snapshot-index": database.appliedIndex,
       bytes: database.sizeBytes,
     });
-    if (!isForRepair(message)) this.#deps.catchUp.onSnapshotStarted(message.to);
-    // The recipient must present this secret when it fetches chunks (see chunked-fetch.ts).
-    const secret = this.#random.bytes(TRANSFER_SECRET_BYTES);
-    message.context = secret;
-    const outgoing = new OutgoingSnapshot(this.#deps, { database, secret });
-    const isSuperseded = (): boolean => this.#outgoing.get(to) !== outgoing;
-    this.#outgoing.set(to, outgoing);
+    if (!isForRepair(message)) this.#deps.catchUp.onSnapshotStarted(to);
+    // The transport keeps reading after an interruption, when the database is already closed. Its
+    // reads then return 0 bytes, which makes it fail the transfer.
+    let hasEnded = false;
+    const source: SnapshotSource = {
+      sizeBytes: database.sizeBytes,
+      prefetch: (position, lengthBytes, done) =>
+        hasEnded ? done() : database.prefetch(position, lengthBytes, done),
+      read: (position, target) => (hasEnded ? 0 : database.read(position, target)),
+      close() {},
+    };
+    const isSuperseded = (): boolean => this.#outgoing.get(to) !== database;
+    this.#outgoing.set(to, database);
     this.#interruption.notify();
     try {
       const isOk = yield* race<unknown>([
-        outgoing.send(network, message),
+        waitFor<boolean>((resume) => network.sendSnapshot(message, source, resume)),
         this.#interruption.until(() => isSuperseded() || sourceCheck.mayHaveDiverged),
       ]);
       if (isSuperseded()) return "superseded";
       return isOk === true ? "sent" : "failed";
     } finally {
-      outgoing.close();
+      hasEnded = true;
       if (!isSuperseded()) this.#outgoing.delete(to);
     }
   }

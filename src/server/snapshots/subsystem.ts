@@ -54,7 +54,7 @@ export function createSnapshots(core: MemberCore, deps: SnapshotSubsystemDeps): 
     neededByPeers: () => peerStatus.neededWalIndexes(),
   });
   const log = new LogSnapshots({ ...core, catchUp, snapshotIndex, diskHang, beforeTruncation });
-  const sender = new SnapshotSender({ ...core, sourceCheck, catchUp, checkpointer, peerStatus });
+  const sender = new SnapshotSender({ ...core, sourceCheck, catchUp });
   const installer = new SnapshotInstaller({
     ...core,
     watch: deps.watch,
@@ -65,7 +65,7 @@ export function createSnapshots(core: MemberCore, deps: SnapshotSubsystemDeps): 
       sizeBytes < spareDiskBytes() && !Number.isFinite(memory.maxHistoryRecords),
     onReplaced: deps.onInstalled,
   });
-  const receiver = new SnapshotReceiver({ ...core, installer, diskHang, onRepairSnapshot });
+  const receiver = new SnapshotReceiver({ ...core, diskHang, onRepairSnapshot });
   return {
     log,
     checkpointer,

@@ -6,7 +6,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Done, SnapshotSink } from "../../../src/io/io.ts";
-import { PeerError } from "../../../src/io/peer-error.ts";
 import type { Member } from "../../../src/server/member/member.ts";
 import {
   decodeLeaseTimeToLiveResponse,
@@ -202,103 +201,34 @@ test("a member that was partitioned for a long time gets a snapshot, and its wat
   }
 });
 
-test("the leader sends a fresh index checkpoint with its snapshot", () => {
+test("a snapshot replaces the index checkpoint that a member loaded at startup", () => {
   overrideLimits({ MAX_STARTUP_READ_BYTES: 1 });
-  const cluster = TestCluster.started({
-    seed: 3,
-    size: 3,
-    options: SHORT_LOG,
-  });
-  const member = cluster.running.find((peer) => peer !== cluster.leader)!;
-  const node = cluster.numberOf(member);
-  cluster.world.network.isolate(BigInt(node));
+  const cluster = TestCluster.started({ seed: 3, size: 3, options: SHORT_LOG });
+  const node = cluster.numberOf(cluster.running.find((peer) => peer !== cluster.leader)!);
+  const { disk } = cluster.world.machine(BigInt(node));
+  const checkpoints = () =>
+    disk.list("/data/member").filter((name) => name.startsWith("quorate-index-"));
+  cluster.putMany(cluster.leader!, 20, "early");
+  assert.ok(cluster.awaitResponses() && cluster.awaitApplied());
+  cluster.stop(node);
+  assert.equal(checkpoints().length, 1);
   cluster.putMany(cluster.leader!, 400);
   assert.ok(cluster.awaitResponses());
-  const { backend } = cluster.leader!;
-  assert.ok(cluster.until(() => backend.checkpointId !== 0));
-  cluster.putMany(cluster.leader!, 400);
-  assert.ok(cluster.awaitResponses());
-  const older = backend.checkpointId;
-  cluster.world.network.heal();
+  assert.ok(cluster.until(() => cluster.leader!.backend.checkpointId !== 0));
+
+  const member = cluster.start(node);
   assert.ok(cluster.awaitApplied());
   assert.ok(cluster.snapshotsOf(member).length > 0);
-  const { checkpointId } = backend;
-  assert.notEqual(checkpointId, older);
-  assert.equal(member.backend.checkpointId, checkpointId);
-  assert.equal(cluster.read(member, "key399"), "value 399");
-  cluster.putMany(member, 20, "even later");
-  assert.ok(cluster.awaitResponses());
+  assert.deepEqual([member.backend.checkpointId, checkpoints()], [0, []]);
+
+  assert.ok(cluster.until(() => member.backend.checkpointId !== 0));
+  const { checkpointId } = member.backend;
+  cluster.world.runFor(1000);
   cluster.crash(node);
-  assert.equal(cluster.start(node).backend.checkpointId, checkpointId);
-  assert.ok(cluster.awaitApplied());
+  const restarted = cluster.start(node);
+  assert.equal(restarted.backend.checkpointId, checkpointId);
+  assert.equal(cluster.read(restarted, "key399"), "value 399");
   assert.deepEqual(cluster.failures, []);
-});
-
-test("a snapshot for an etcd member does not wait for an index checkpoint", () => {
-  // The data is enough for a checkpoint before a transfer, but not for a periodic one.
-  overrideLimits({ MAX_STARTUP_READ_BYTES: 1 << 20 });
-  for (const runsEtcd of [false, true]) {
-    const cluster = TestCluster.started({ seed: 3, size: 3, options: SHORT_LOG });
-    const leader = cluster.leader!;
-    const member = cluster.running.find((peer) => peer !== leader)!;
-    const node = cluster.numberOf(member);
-    if (runsEtcd) {
-      cluster.failProbes(cluster.numberOf(leader), node, new PeerError("unsupported", "404"));
-      assert.ok(cluster.until(() => leader.peerStatus.runsEtcd(member.id)));
-    }
-    cluster.world.network.isolate(BigInt(node));
-    cluster.putMany(leader, 400);
-    assert.ok(cluster.awaitResponses());
-    cluster.world.network.heal();
-    assert.ok(cluster.awaitApplied());
-    assert.ok(cluster.snapshotsOf(member).length > 0);
-    assert.equal(leader.backend.checkpointId === 0, runsEtcd);
-  }
-});
-
-test("the leader's index checkpoint is loaded while the snapshot is still arriving", () => {
-  overrideLimits({ MAX_STARTUP_READ_BYTES: 1 });
-  const cluster = TestCluster.started({
-    seed: 3,
-    size: 3,
-    options: SHORT_LOG,
-  });
-  const member = cluster.running.find((peer) => peer !== cluster.leader)!;
-  const machine = BigInt(cluster.numberOf(member));
-  const { network } = cluster.world;
-  network.isolate(machine);
-  cluster.putMany(cluster.leader!, 400);
-  assert.ok(cluster.awaitResponses());
-  let hasArrived = false;
-  const reads = { before: 0, after: 0 };
-  const { disk } = cluster.world.machine(machine);
-  const { open } = disk;
-  disk.open = (path, options) => {
-    const file = open.call(disk, path, options);
-    const read = file.read.bind(file);
-    file.read = (target, position) => {
-      if (path.includes("quorate-index-")) reads[hasArrived ? "after" : "before"]++;
-      return read(target, position);
-    };
-    return file;
-  };
-  const handlers = network.networkOf(machine)!.handlers!;
-  const receive = handlers.onSnapshot.bind(handlers);
-  handlers.onSnapshot = (message) => {
-    const sink = receive(message);
-    const end = (done: Done): void => {
-      member.clock.after(500, () => {
-        hasArrived = true;
-        sink.end(done);
-      });
-    };
-    return { write: sink.write.bind(sink), end, abort: sink.abort.bind(sink) };
-  };
-  network.heal();
-  assert.ok(cluster.awaitApplied());
-  assert.ok(reads.before > 0 && reads.after === 0, JSON.stringify(reads));
-  assert.equal(member.backend.checkpointId, cluster.leader!.backend.checkpointId);
-  assert.equal(cluster.read(member, "key399"), "value 399");
 });
 
 test("a checkpoint that is written during a snapshot installation is removed", () => {
@@ -326,10 +256,10 @@ test("a checkpoint that is written during a snapshot installation is removed", (
   resumeInstallation!();
   assert.ok(cluster.awaitApplied());
   const names = cluster.world.machine(machine).disk.list("/data/member");
-  assert.equal(names.filter((name) => name.startsWith("quorate-index-")).length, 1);
+  assert.equal(names.filter((name) => name.startsWith("quorate-index-")).length, 0);
 });
 
-test("an interrupted snapshot transfer resumes instead of restarting", () => {
+test("an interrupted snapshot transfer starts again, and leaves no file behind", () => {
   const cluster = TestCluster.started({ seed: 4, size: 3, options: SHORT_LOG });
   const member = cluster.running.find((peer) => peer !== cluster.leader)!;
   const machine = BigInt(cluster.numberOf(member));
@@ -343,12 +273,17 @@ test("an interrupted snapshot transfer resumes instead of restarting", () => {
   const handlers = cluster.world.network.networkOf(machine)!.handlers!;
   const receive = handlers.onSnapshot.bind(handlers);
   handlers.onSnapshot = (message) => {
-    sentCount++;
+    if (++sentCount === 3) faults.snapshotCutOneIn = Infinity;
     return receive(message);
   };
   cluster.world.network.heal();
   assert.ok(cluster.awaitApplied());
-  assert.equal(sentCount, 1, "the snapshot was sent again");
+  assert.ok(sentCount >= 3, `${sentCount} transfers`);
+  const names = cluster.world.machine(machine).disk.list("/data/member/snap");
+  assert.deepEqual(
+    names.filter((name) => name.endsWith(".snap.db")),
+    [],
+  );
   assert.equal(cluster.read(member, "key599"), "value 599");
   assert.deepEqual(cluster.failures, []);
 });

@@ -12,7 +12,6 @@ const RECOVERY_MESSAGES: Readonly<Record<string, string>> = {
   "replaced the corrupted database": "repair",
   "members have diverged": "divergence detected",
   "applied snapshot": "snapshot installed",
-  "fetching the rest of the database snapshot": "snapshot transfer resumed",
   "sending entries from the WAL": "catch-up from the WAL",
   "read the terms of old WAL entries": "catch-up from the WAL of an earlier process",
   "sending another snapshot": "repeated snapshot",
