@@ -107,7 +107,10 @@ test("reports with names require an administrator on both the client and the pee
   const caller: PeerCaller = {
     clusterId,
     memberId: 1n,
-    network: { request: (_, request, done) => peerRequests.handle(request, done) },
+    network: {
+      request: (_, request, done) => peerRequests.handle(request, done),
+      activeSinceMs: () => 0,
+    },
   };
   const outcomeOf = (report: string, memberId: bigint): string => {
     const peer = { id: memberId, peerUrls: ["http://m1:2380"] };

@@ -14,11 +14,13 @@ export type PeerErrorKind =
   | "local"
   /** A member of another cluster has responded. */
   | "wrong-cluster"
-  /** Another member of this cluster has responded. */
+  /** Another member of this cluster has responded, or a server that is no member. */
   | "wrong-member"
   /** The peer has missed a restore (server/cluster/incarnation.ts). */
   | "previous-incarnation"
-  /** The peer does not have the method, because it runs etcd or an older version of Quorate. */
+  /** The peer runs etcd, which has none of Quorate's methods. Only `callPeer` decides this. */
+  | "runs-etcd"
+  /** The peer runs an older version of Quorate, which does not have the method. */
   | "unsupported"
   /** The peer has responded with an error. */
   | "rejected"

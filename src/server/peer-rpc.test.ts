@@ -55,11 +55,17 @@ function withBody(endpoint: Endpoint, change: (body: Uint8Array) => Uint8Array):
 }
 
 /** Calls a peer that has one URL per endpoint. Returns the echoed index, or the error's kind. */
-function call(endpoints: readonly Endpoint[], memberId = CALLER_ID): number | string | undefined {
+function call(
+  endpoints: readonly Endpoint[],
+  { memberId = CALLER_ID, isConnected = true } = {},
+): number | string | undefined {
   const caller: PeerCaller = {
     clusterId: CLUSTER_ID,
     memberId,
-    network: { request: (url, request, done) => endpoints[Number(url)]!(request, done) },
+    network: {
+      request: (url, request, done) => endpoints[Number(url)]!(request, done),
+      activeSinceMs: () => (isConnected ? 0 : undefined),
+    },
   };
   const peer = { id: PEER_ID, peerUrls: endpoints.map((_, at) => `${at}`) };
   function* run(): Task<number | string | undefined> {
@@ -78,8 +84,14 @@ test("both sides ignore the fields of a newer version", () => {
   );
 });
 
-test("etcd, and a member that does not know the method, do not support it", () => {
-  assert.equal(call([replying(textResponse(404, "404 page not found"))]), "unsupported");
+test("an anonymous 404 is from etcd only if the peer has a Raft connection", () => {
+  const notFound = replying(textResponse(404, "404 page not found"));
+  assert.equal(call([notFound]), "runs-etcd");
+  assert.equal(call([notFound], { isConnected: false }), "wrong-member");
+  assert.equal(call([notFound, member(echo)], { isConnected: false }), 64);
+});
+
+test("a member that does not know the method is not taken for etcd", () => {
   const older: Endpoint = (request, done) =>
     member(unexpected)({ ...request, path: `${request.path}V2` }, done);
   assert.equal(call([older]), "unsupported");
@@ -118,6 +130,6 @@ test("a handler learns the sender only if that is another member", () => {
     senders.push(incoming.senderId);
     echo(incoming);
   });
-  for (const id of [CALLER_ID, PEER_ID, 9n]) assert.equal(call([peer], id), 64);
+  for (const id of [CALLER_ID, PEER_ID, 9n]) assert.equal(call([peer], { memberId: id }), 64);
   assert.deepEqual(senders, [CALLER_ID, undefined, undefined]);
 });

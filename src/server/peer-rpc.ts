@@ -10,6 +10,10 @@
 // the member that it has called. These IDs guard against accidents. They authenticate nothing,
 // which is the job of peer TLS.
 //
+// This is the only place that decides whether a peer runs etcd. etcd responds with a 404 that names
+// no sender, but so would any other HTTP server that has taken over the address. The peer therefore
+// counts as etcd only if it also has a Raft connection to this member.
+//
 // No response is cached, so a call always returns what the peer knew after the call began.
 
 import type { Network, PeerRequest, PeerResponse } from "../io/io.ts";
@@ -50,7 +54,7 @@ interface MemberIdentity {
 
 /** What a component needs to call its peers. */
 export interface PeerCaller extends MemberIdentity {
-  readonly network: Pick<Network, "request">;
+  readonly network: Pick<Network, "request" | "activeSinceMs">;
 }
 
 /** How a call is sent. The timeout applies to each of the peer's URLs. */
@@ -84,7 +88,7 @@ export function* callPeer<M extends PeerMethod>(
     isIdempotent: true,
   };
   const read = (response: PeerResponse) => {
-    checkResponder(response, { clusterId: caller.clusterId, memberId: peer.id });
+    checkResponder(response, caller, peer.id);
     // Return the peer's own error as a result instead of throwing it. Otherwise, `queryPeer` would
     // try the peer's other URLs, only to get the same error.
     return { result: errorOf(response) ?? decodeResponse(method, response.body, maxResponseBytes) };
@@ -101,24 +105,32 @@ export function* callPeer<M extends PeerMethod>(
   return outcome instanceof Error ? asPeerError(outcome) : outcome.result;
 }
 
-/** @throws PeerError unless the response is from `expected`, or is etcd's anonymous 404 */
-function checkResponder({ status, headers }: PeerResponse, expected: MemberIdentity): void {
+/** @throws PeerError unless the response is from member `peerId` of the caller's cluster */
+function checkResponder(
+  { status, headers }: PeerResponse,
+  caller: PeerCaller,
+  peerId: bigint,
+): void {
   if (headers[FROM_HEADER] === undefined) {
-    if (status === 404) return;
-    throw new PeerError("invalid-response", `unexpected status ${status}`);
+    if (status !== 404) throw new PeerError("invalid-response", `unexpected status ${status}`);
+    if (caller.network.activeSinceMs(peerId) !== undefined) return;
+    throw new PeerError("wrong-member", "a server responds, but accepts no Raft connection");
   }
-  if (headers[CLUSTER_HEADER] !== idText(expected.clusterId)) {
+  if (headers[CLUSTER_HEADER] !== idText(caller.clusterId)) {
     throw new PeerError("wrong-cluster", "cluster ID mismatch");
   }
-  if (headers[FROM_HEADER] !== idText(expected.memberId)) {
+  if (headers[FROM_HEADER] !== idText(peerId)) {
     throw new PeerError("wrong-member", "member ID mismatch");
   }
 }
 
+/** Returns the error in a response that has passed `checkResponder`. */
 function errorOf(response: PeerResponse): PeerError | undefined {
   if (response.status === 200) return undefined;
   if (response.status !== 404) return new PeerError("rejected", errorTextOf(response));
-  return new PeerError("unsupported", "it runs etcd or an older version of Quorate");
+  return response.headers[FROM_HEADER] === undefined
+    ? new PeerError("runs-etcd", "it runs etcd")
+    : new PeerError("unsupported", "it runs an older version of Quorate");
 }
 
 /** @throws Error if the body is too large or malformed */

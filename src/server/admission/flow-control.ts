@@ -50,7 +50,7 @@ interface FlowControlDeps {
   readonly log: Logger;
   readonly memberId: bigint;
   readonly clusterId: bigint;
-  readonly network: Pick<Network, "request">;
+  readonly network: Pick<Network, "request" | "activeSinceMs">;
   readonly members: Pick<Members, "all" | "find">;
   readonly raft: Pick<Raft, "commit" | "stableIndex">;
   readonly backend: Pick<Backend, "appliedIndex">;

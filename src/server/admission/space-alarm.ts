@@ -120,7 +120,7 @@ export class SpaceAlarm {
       // again if it still needs it.
       const isStillNeeded =
         response instanceof PeerError
-          ? response.kind === "unsupported"
+          ? response.kind === "runs-etcd"
           : state.mvcc.spaceUsage.liveBytes >= response.disarmBelowBytes;
       if (isStillNeeded) return false;
     }

@@ -222,12 +222,7 @@ export class PeerStatus {
       ...options,
     });
     const isError = response instanceof PeerError;
-    if (isError && response.kind !== "unsupported") return response;
-    // etcd responds to this request with 404, but so would any other HTTP server. Conclude that the
-    // peer runs etcd only if it also has a Raft stream to this member.
-    if (isError && this.#deps.network.activeSinceMs(peer.id) === undefined) {
-      return new PeerError("wrong-member", "a server responds, but accepts no Raft connection");
-    }
+    if (isError && response.kind !== "runs-etcd") return response;
     const contact = {
       atMs: this.#deps.clock.monotonicMs(),
       report: isError ? undefined : response,

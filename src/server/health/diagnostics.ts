@@ -90,7 +90,7 @@ interface DiagnosticsDeps extends DiagnosticsSources {
   readonly clock: Clock;
   readonly tasks: TaskScope;
   readonly options: Pick<MemberOptions, "warningUnaryRequestMs" | "auth">;
-  readonly network: Pick<Network, "request">;
+  readonly network: Pick<Network, "request" | "activeSinceMs">;
   readonly members: Pick<Members, "find" | "all">;
   readonly auth: Pick<Authentication, "checkAdminCall">;
   readonly usage: UsageMonitor;

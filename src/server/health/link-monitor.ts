@@ -42,7 +42,7 @@ assert(RELAXED_INTERVAL_MS < HEARD_WITHIN_MS, "a steady peer would seem silent b
 interface LinkMonitorDeps {
   readonly clock: Clock;
   readonly tasks: TaskScope;
-  readonly network: Pick<Network, "request">;
+  readonly network: Pick<Network, "request" | "activeSinceMs">;
   readonly members: Pick<Members, "all" | "find">;
   readonly options: Pick<MemberOptions, "tickMs" | "peerUrls">;
   readonly memberId: bigint;

@@ -182,6 +182,7 @@ const ANONYMOUS_ERRORS: Readonly<Record<string, string>> = {
   "wrong-cluster": "cluster ID mismatch",
   "wrong-member": "member ID mismatch",
   "previous-incarnation": "the member has missed a restore",
+  "runs-etcd": "the member runs etcd",
   unsupported: "unsupported request",
   rejected: "request rejected",
   "invalid-response": "invalid response",

@@ -477,7 +477,7 @@ export class ConsistencyCheck {
       onFailure: (url, error) => this.#logForeignCluster(url, error),
     });
     if (!(response instanceof PeerError)) return peerChecksumsOf(peer, response);
-    return response.kind === "unsupported" ? { ...ETCD_CHECKSUMS, member: peer } : undefined;
+    return response.kind === "runs-etcd" ? { ...ETCD_CHECKSUMS, member: peer } : undefined;
   }
 
   #logForeignCluster(url: string, error: PeerError): void {

@@ -295,6 +295,8 @@ function batchExchange(renewals: readonly ForwardedRenewal[], onUnsupported: () 
     path: RENEWAL_BATCH_PATH,
     body: encodeRenewalBatch(renewals.map(({ id }) => id)),
     read: ({ status, body }) => {
+      // Single renewals work with every leader, so the fallback does not depend on whether it runs
+      // etcd. Waiting until `callPeer` can tell could take long enough for leases to expire.
       if (status === 404) onUnsupported();
       const ttls = status === 200 ? decodeRenewalBatch(body) : undefined;
       if (ttls?.length !== renewals.length) throw new Error(`lease: unexpected status ${status}`);

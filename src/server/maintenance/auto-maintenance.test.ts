@@ -61,7 +61,7 @@ test("an unreachable peer delays the expiry by five minutes", () => {
 
 test("with an etcd peer, the pages in use stay below the quota", () => {
   const cluster = start(3);
-  cluster.failProbes(1, 3, new PeerError("unsupported", "404"));
+  cluster.failProbes(1, 3, new PeerError("runs-etcd", "it runs etcd"));
   cluster.world.runFor(20_000);
   for (let round = 0; round < 20; round++) {
     write(cluster, 0.05, 1, 2100);

@@ -27,6 +27,7 @@ const NO_NEEDS: HistoryNeeds = { revision: Infinity, watched: Infinity, isComple
 const UNKNOWN_NEEDS: HistoryNeeds = { ...NO_NEEDS, isComplete: false };
 /** A peer that fails in these ways may still be serving clients. */
 const RUNNING_PEER_ERRORS: readonly PeerErrorKind[] = [
+  "runs-etcd",
   "unsupported",
   "rejected",
   "invalid-response",

@@ -130,8 +130,7 @@ export class Repair {
       const name = peer.name || idText(peer.id);
       const started = yield* callPeer(this.#deps, { peer, method: "StartRepair", request: {} });
       if (started instanceof PeerError) {
-        const reason = started.kind === "unsupported" ? "not a Quorate member" : started.message;
-        failures.push(`${name}: ${reason}`);
+        failures.push(`${name}: ${started.message}`);
         continue;
       }
       log.info("requested a snapshot to repair this member", { "remote-peer-id": idText(peer.id) });
