@@ -85,8 +85,8 @@ const METRICS_ACCESS: AccessRules = { cors: null, hostWhitelist: [] };
  * a quorum is available, the member joins sooner than this.
  */
 const STATUS_DELAY_MS = 3000;
-/** How often to check the audit log and the listeners. */
-const CHECK_INTERVAL_MS = 30_000;
+/** How often to check the audit log. */
+const AUDIT_CHECK_INTERVAL_MS = 30_000;
 /**
  * Matches the first bytes sent by the web console and by `etcdctl status`. Until the member has
  * joined the cluster, and while it sheds its gRPC clients, only connections that match are served.
@@ -240,15 +240,10 @@ export class ClientPorts {
       const servers = this.#serveClients({ methods, http, grpcMetrics, access, admitsOnly });
       shedWhileStalled(servers, member.diskHealth);
     };
-    const { auditFile, ports } = this.#deps;
+    const { auditFile } = this.#deps;
     if (auditFile !== undefined) {
       const check = () => fromSync(() => auditFile.checkWritable());
-      repeat(member, { name: "audit log", periodMs: CHECK_INTERVAL_MS }, check);
-    }
-    // Peers and Prometheus notice by themselves if the other ports fail.
-    for (const listener of [...ports.client, ...ports.clientHttp]) {
-      const check = () => listener.checkAccepts(clock);
-      repeat(member, { name: "listener", periodMs: CHECK_INTERVAL_MS }, check);
+      repeat(member, { name: "audit log", periodMs: AUDIT_CHECK_INTERVAL_MS }, check);
     }
     this.#status = member.status;
     this.#lockouts = member.lockouts;

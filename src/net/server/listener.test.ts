@@ -1,12 +1,10 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
-import { connect, createServer, Server, Socket } from "node:net";
+import { connect, createServer, type Socket } from "node:net";
 import { networkInterfaces } from "node:os";
 import { type TestContext, test } from "node:test";
 import { Worker } from "node:worker_threads";
-import { ManualClock } from "../../../test/support/manual-clock.ts";
-import { toPromise } from "../../io/task.ts";
 import { remoteAddressOf } from "../remote-address.ts";
 import { bindAll, endpointsOf, parseListenUrl } from "./listener.ts";
 
@@ -139,25 +137,4 @@ test("URLs with the same address share one port", () => {
     ["127.0.0.1", false, true],
     ["a", true, false],
   ]);
-});
-
-test("a check finds out whether connections are accepted, and its own are not served", async (t) => {
-  const listener = (await bindAll(["http://0.0.0.0:0"]))[0]!;
-  t.after(() => listener.close());
-  listener.serve(() => assert.fail("the probe was served"));
-  const connects = t.mock.method(Socket.prototype, "connect");
-  const check = async (): Promise<void> => {
-    const clock = new ManualClock();
-    const result = toPromise(listener.checkAccepts(clock));
-    await once(connects.mock.calls.at(-1)!.this as Socket, "close");
-    clock.advance(1000);
-    await result;
-  };
-  await check();
-  const lost = t.mock.method(Server.prototype, "emit", (_: string, socket: Socket) =>
-    socket.destroy(),
-  );
-  await assert.rejects(check(), /is not accepting connections/);
-  lost.mock.restore();
-  await check();
 });

@@ -4,17 +4,8 @@
 // anything else. Clients that connect between the two steps wait until serving begins.
 
 import { unlinkSync } from "node:fs";
-import {
-  connect,
-  createServer,
-  isIPv4,
-  type ListenOptions,
-  type Server,
-  type Socket,
-} from "node:net";
+import { createServer, isIPv4, type ListenOptions, type Server, type Socket } from "node:net";
 import { systemErrorText } from "../../base/file-error.ts";
-import type { Clock } from "../../io/io.ts";
-import { sleep, type Task } from "../../io/task.ts";
 import { MAX_SOCKET_BACKLOG_BYTES } from "../http2/output-buffer.ts";
 import { MAX_WAITING_CONNECTIONS } from "../limits.ts";
 import { joinHostPort, lookupHost } from "../resolver.ts";
@@ -26,7 +17,6 @@ import { TCP_KEEPALIVE_DELAY_MS } from "../tcp.ts";
  * and each client that does not fit waits one second for its SYN to be retransmitted.
  */
 const MAX_ACCEPT_BACKLOG = 65_535;
-const PROBE_TIMEOUT_MS = 1000;
 
 interface BindOptions {
   /** Sets SO_REUSEPORT on TCP sockets. Ignored unless `SUPPORTS_REUSE_PORT`. */
@@ -65,9 +55,6 @@ export class Listener {
   readonly #server: Server;
   readonly #waiting = new Set<Socket>();
   #onSocket = (socket: Socket): void => this.#queueUntilServing(socket);
-  /** Whether a connection has been accepted since the last check. "failing" lasts until one is. */
-  #activity: "idle" | "accepting" | "failing" = "idle";
-  #probe: Socket | undefined;
 
   constructor(endpoint: ListenAddress) {
     this.endpoint = endpoint;
@@ -78,13 +65,9 @@ export class Listener {
         keepAliveInitialDelay: TCP_KEEPALIVE_DELAY_MS,
         highWaterMark: MAX_SOCKET_BACKLOG_BYTES,
       },
-      (socket) => {
-        this.#activity = "accepting";
-        if (this.#isProbe(socket)) socket.destroy();
-        else this.#onSocket(socket);
-      },
+      (socket) => this.#onSocket(socket),
     );
-    // `bind` and `checkAccepts` report the errors.
+    // `bind` reports its own errors. After a failed accept(2), the server keeps listening.
     this.#server.on("error", () => {});
   }
 
@@ -140,44 +123,6 @@ export class Listener {
     this.#onSocket = onSocket;
     for (const socket of this.#waiting) onSocket(socket);
     this.#waiting.clear();
-  }
-
-  /**
-   * Connects to this TCP listener, unless a client has done so since the last call. etcd exits if
-   * accept(2) fails, but libuv discards that error.
-   * @throws Error if the connection is refused, or is established but not accepted
-   */
-  *checkAccepts(clock: Pick<Clock, "after">): Task {
-    const bound = this.#server.address();
-    if (bound === null || typeof bound === "string") return;
-    const host = WILDCARDS.has(bound.address) ? "127.0.0.1" : bound.address;
-    if (this.#activity !== "accepting") yield* this.#sendProbe(clock, host, bound.port);
-    if (this.#activity === "failing")
-      throw new Error(`${this.address} is not accepting connections`);
-    this.#activity = "idle";
-  }
-
-  *#sendProbe(clock: Pick<Clock, "after">, host: string, port: number): Task {
-    const expectAccept = (): void => {
-      if (this.#activity === "idle") this.#activity = "failing";
-    };
-    // A timeout or any other error may come from a firewall that lets the real clients through.
-    this.#probe = connect(port, host, expectAccept).on("error", (error: NodeJS.ErrnoException) => {
-      if (error.code === "ECONNREFUSED") expectAccept();
-    });
-    try {
-      yield* sleep(clock, PROBE_TIMEOUT_MS);
-    } finally {
-      this.#probe.destroy();
-      this.#probe = undefined;
-    }
-  }
-
-  #isProbe(socket: Socket): boolean {
-    const probe = this.#probe;
-    if (probe === undefined || socket.remotePort !== probe.localPort) return false;
-    // A dual-stack socket reports an IPv4 address with a prefix.
-    return socket.remoteAddress?.replace("::ffff:", "") === probe.localAddress;
   }
 
   get waitingCount(): number {
