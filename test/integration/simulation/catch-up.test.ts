@@ -201,7 +201,7 @@ test("a follower's proposal is not lost in the snapshot that it is about to rece
   cluster.crash(laggard);
   fixture.write(30);
   const member = cluster.start(laggard);
-  // In a real cluster, the comparison with the peers and the index checkpoint take this time.
+  // In a real cluster, the comparison with the peers and the backend commit take this time.
   const { backend } = cluster.leader!;
   const { clock } = cluster.world.machine(BigInt(cluster.numberOf(cluster.leader!)));
   const openSnapshot = backend.openSnapshot.bind(backend);
