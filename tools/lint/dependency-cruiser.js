@@ -1,5 +1,7 @@
 // Import rules for src/ and the client package, checked by `npm run lint`.
 
+import { readFileSync } from "node:fs";
+
 /** From lowest to highest. A layer may import itself and the layers before it. */
 const LAYERS = [
   "base",
@@ -21,6 +23,15 @@ const LAYERS = [
   "embed",
   "cmd",
 ];
+
+/** The folders of src/server/ from lowest to highest, which are the rows of its README's table. */
+const SERVER_FOLDERS = Array.from(
+  readFileSync(new URL("../../src/server/README.md", import.meta.url), "utf8").matchAll(
+    /^\| `([\w-]+)\/` \|/gm,
+  ),
+  ([, folder]) => `server/${folder}`,
+);
+const IN_SERVER_FOLDER = "^src/server/[^/]+/";
 
 /**
  * Folders that may import only themselves and the listed layers. raft and state must run in the
@@ -71,6 +82,15 @@ export default {
         pathNot: inFolders(LAYERS.slice(0, index + 1)),
       }),
     ),
+    ...SERVER_FOLDERS.map((folder, index) =>
+      forbid(`order-${folder}`, production(inFolders([folder])), {
+        path: IN_SERVER_FOLDER,
+        pathNot: inFolders(SERVER_FOLDERS.slice(0, index + 1)),
+      }),
+    ),
+    // Every folder may import the files directly in server/, so they must not import a folder.
+    forbid("order-server", production("^src/server/[^/]+$"), { path: IN_SERVER_FOLDER }),
+    forbid("unlisted-server-folder", production(IN_SERVER_FOLDER, inFolders(SERVER_FOLDERS)), {}),
     ...Object.entries(RESTRICTED).map(([folder, allowed]) =>
       forbid(`restricted-${folder}`, production(inFolders([folder])), {
         path: SOURCES,

@@ -126,6 +126,12 @@ const IMPORT_CASES: readonly (readonly [from: string, specifier: string, rule?: 
   ["storage/bolt/io.ts", "../../io/b.ts", "restricted-storage/bolt"],
   ["state/io.ts", "../io/b.ts", "restricted-state"],
   ["server/cli.ts", "../cli/b.ts", "restricted-server"],
+  ["server/health/ok.ts", "../snapshots/b.ts"],
+  ["server/health/shared.ts", "../b.ts"],
+  ["server/snapshots/up.ts", "../member/b.ts", "order-server/snapshots"],
+  ["server/bootstrap/other.ts", "../other/b.ts", "order-server/bootstrap"],
+  ["server/down.ts", "./member/b.ts", "order-server"],
+  ["server/other/a.ts", "./b.ts", "unlisted-server-folder"],
   ["api/net.ts", "../net/b.ts", "restricted-api"],
   ["client/up.ts", "../../packages/client/src/index.ts", "layer-client"],
   ["embed/internal.ts", "../../packages/client/src/b.ts", "client-package-internals"],
@@ -144,15 +150,17 @@ const CYCLES = {
   "src/client/b.ts": 'import type { A } from "./a.ts";',
   "src/proxy/a.ts": 'import "./x/b.ts";',
   "src/proxy/x/b.ts": 'import type { A } from "../a.ts";',
-  "src/server/x/a.ts": 'import "../y/b.ts";',
-  "src/server/x/b.ts": "",
-  "src/server/y/a.ts": 'import "../x/b.ts";',
-  "src/server/y/b.ts": "",
+  "src/api/x/a.ts": 'import "../y/b.ts";',
+  "src/api/x/b.ts": "",
+  "src/api/y/a.ts": 'import "../x/b.ts";',
+  "src/api/y/b.ts": "",
 };
 
 test("dependency-cruiser rules", (t) => {
   const files: Record<string, string> = { ...CYCLES, "test/b.ts": "", "src/wire/b.test.ts": "" };
   for (const layer of ["base", "io", "net", "cmd", "other"]) files[`src/${layer}/b.ts`] = "";
+  for (const folder of ["server", "server/snapshots", "server/member", "server/other"])
+    files[`src/${folder}/b.ts`] = "";
   for (const name of ["index", "b"]) files[`packages/client/src/${name}.ts`] = "";
   for (const [from, specifier] of IMPORT_CASES) files[`src/${from}`] = `import("${specifier}");`;
   files["packages/client/src/deep.ts"] = 'import "../../../src/base/b.ts";';
@@ -168,8 +176,8 @@ test("dependency-cruiser rules", (t) => {
     "packages/client/src/deep.ts core-internals",
     "src/cli/a.ts runtime-cycle",
     "src/proxy/a.ts type-cycle",
-    "src/server/x folder-cycle",
-    "src/server/y folder-cycle",
+    "src/api/x folder-cycle",
+    "src/api/y folder-cycle",
   ];
   const found = violations.map(({ from, rule }) => `${from} ${rule.name}`);
   assert.deepEqual(found.sort(), expected.sort());
