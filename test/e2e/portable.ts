@@ -25,12 +25,14 @@ const NAME_SERVER = "127.0.53.53";
 const hostOf = (name: string): string => `${name}.example`;
 
 /**
- * Runs a command with every later system call than finit_module(2), the last of Linux 3.10, absent.
+ * Runs a command without the system calls after finit_module(2), the last one of Linux 3.10. The
+ * kernel also reports an old release, because OpenSSL falls back to /dev/urandom only before 4.8.
  */
 const OLD_KERNEL_SOURCE = `
 #include <errno.h>
 #include <linux/filter.h>
 #include <linux/seccomp.h>
+#include <sys/personality.h>
 #include <sys/prctl.h>
 #include <sys/syscall.h>
 #include <unistd.h>
@@ -42,6 +44,7 @@ int main(int argc, char **argv) {
     BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
   };
   struct sock_fprog program = {4, filter};
+  if (personality(UNAME26) == -1) return 125;
   if (prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &program) != 0) return 125;
   if (syscall(SYS_getrandom, 0, 0, 0) == 0 || errno != ENOSYS) return 125;
   execvp(argv[1], argv + 1);
