@@ -1105,6 +1105,11 @@ export class FlagValues {
     return this.#values.has(name);
   }
 
+  /** Returns the names of the settings that are set. */
+  names(): string[] {
+    return [...this.#values.keys()];
+  }
+
   /**
    * Returns an object with the same shape as `table`, in which each flag is replaced by its value.
    */

@@ -58,6 +58,8 @@ import { parseRotation } from "./telemetry/rotating-file.ts";
 
 export interface LoadedConfig {
   readonly config: EtcdConfig;
+  /** The settings that were given under their current names, such as "max-wals". */
+  readonly settingNames: readonly string[];
   readonly log: ProcessLogger;
   /** The auth token provider selected by --auth-token. */
   readonly tokens: AuthOptions["tokens"];
@@ -122,9 +124,11 @@ export async function loadConfig(deps: ConfigDeps): Promise<LoadedConfig> {
   let log = defaultLog;
   let config: EtcdConfig | undefined;
   let problem: string | undefined;
+  let settingNames: readonly string[] = [];
   try {
     if (positional !== undefined) throw new ParseError(`"${positional}" is not a valid flag`);
     const source = await applyFileOrEnvironment(deps.environment, values, defaultLog);
+    settingNames = values.names();
     applyRemovedFlags(values, defaultLog);
     config = buildConfig(values, source);
     const error = deps.checkHost?.(config);
@@ -141,12 +145,13 @@ export async function loadConfig(deps: ConfigDeps): Promise<LoadedConfig> {
   const memberInitialized = isMemberInitialized(config, deps.disk);
   problem = memberInitialized ? undefined : removedBootstrapProblem(values);
   if (problem !== undefined) return abortStartup(problem, log);
-  const { tokens, rootPassword, autoJoin } = checkStartupOptions(config, log);
+  const secrets = checkStartupOptions(config, log);
   inspectDataDirectory(config, deps.disk, log);
   const initialCluster = memberInitialized
     ? new Map()
     : await prepareCluster(config, deps.resolve, log);
-  const loaded = { config, log, tokens, rootPassword, autoJoin, memberInitialized, initialCluster };
+  const loaded = { config, settingNames, log, ...secrets, memberInitialized, initialCluster };
+  const { autoJoin } = secrets;
   const aliasUrls = autoJoin && (await findAliasUrls(config, deps.resolve));
   return aliasUrls ? { ...loaded, autoJoin: { ...autoJoin, aliasUrls } } : loaded;
 }
@@ -496,6 +501,9 @@ const USAGE = `Usage:
 
   etcd validate --migration [flags]
     Also check whether the running etcd cluster can migrate, and how. Reads the ETCDCTL_* variables.
+
+  etcd validate --rollback=VERSION [flags]
+    Also check whether this member can go back to a release of etcd, such as 3.5.1.
 
   etcd --version
     Show the version of etcd.

@@ -51,7 +51,7 @@ async function outputWith(changes: Settings, args: readonly string[] = []): Prom
     output += text;
   };
   const deps = { ...processConfigDeps(args), environment, stdout: print, stderr: print };
-  const code = await validate(deps);
+  const code = await validate(deps, { kind: "restart" });
   return `${code} ${output}`;
 }
 

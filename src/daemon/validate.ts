@@ -15,6 +15,7 @@ import { printable } from "../base/printable.ts";
 import type { EtcdUrl } from "../base/urls.ts";
 import type { EtcdConfig } from "../config/flags.ts";
 import { isSecure, isSocketFile, urlTexts } from "../config/urls.ts";
+import type { Disk } from "../io/io.ts";
 import { endpointsOf, type ListenAddress, Listener } from "../net/server/listener.ts";
 import {
   allowlistError,
@@ -37,6 +38,7 @@ import { memberPaths } from "../storage/data-dir.ts";
 import { hasSecureClientUrl } from "./config/port-tls.ts";
 import { inspectEtcdData } from "./etcd-data.ts";
 import { type ConfigDeps, type LoadedConfig, loadConfig, StartupAborted } from "./load-config.ts";
+import { checkRollback, readStoredData } from "./rollback-check.ts";
 import { LeveledLogger, logFileOf } from "./telemetry/logger.ts";
 
 /** Startup only warns about these, as etcd does, but they mean that a setting has no effect. */
@@ -54,15 +56,28 @@ export interface Findings {
   readonly warnings: Set<string>;
 }
 
-/** Checks the running cluster for `--migration`, and returns how to migrate. */
-type MigrationCheck = (config: EtcdConfig, findings: Findings) => Promise<string>;
+/** What the member is about to do. */
+export type Plan =
+  | { readonly kind: "restart" }
+  | {
+      readonly kind: "migration";
+      /** Checks the running cluster, and returns how to migrate. */
+      readonly checkCluster: (config: EtcdConfig, findings: Findings) => Promise<string>;
+    }
+  | { readonly kind: "rollback"; readonly version: string };
+
+const REFUSALS: Readonly<Record<Plan["kind"], string>> = {
+  restart: "The configuration is not valid.",
+  migration: "NOT READY to migrate.",
+  rollback: "NOT READY to go back.",
+};
 
 /** Prints the findings, and returns the exit code: 0 if valid, 1 if not, 2 for an unknown flag. */
-export async function validate(deps: ConfigDeps, checkMigration?: MigrationCheck): Promise<number> {
+export async function validate(deps: ConfigDeps, plan: Plan): Promise<number> {
   const findings: Findings = { errors: new Set(), warnings: new Set() };
   const { errors, warnings } = findings;
   let code = 0;
-  let approval = "The configuration is valid.";
+  let approval = "";
   try {
     const loaded = await loadWithoutLog(deps, findings);
     await checkAddresses(loaded.config, findings);
@@ -70,10 +85,7 @@ export async function validate(deps: ConfigDeps, checkMigration?: MigrationCheck
     checkOutputs(loaded.config, findings);
     await checkClientCertificate(loaded.config, findings);
     await checkPeerCertificates(loaded.config, findings);
-    const isMigration = checkMigration !== undefined;
-    if (loaded.memberInitialized) checkEtcdData(deps, loaded.config, { ...findings, isMigration });
-    else if (isMigration) errors.add("run this check on a member's host, with its configuration");
-    if (isMigration) approval = await checkMigration(loaded.config, findings);
+    approval = await checkPlan(plan, deps.disk, loaded, findings);
   } catch (error) {
     if (!(error instanceof StartupAborted)) throw error;
     // --help or --version.
@@ -84,9 +96,36 @@ export async function validate(deps: ConfigDeps, checkMigration?: MigrationCheck
   for (const text of warnings) deps.stderr(`warning: ${printable(text)}\n`);
   for (const text of errors) deps.stderr(`error: ${printable(text)}\n`);
   if (code === 0) deps.stdout(`${approval}\n`);
-  else if (checkMigration !== undefined) deps.stderr("NOT READY to migrate.\n");
-  else deps.stderr("The configuration is not valid.\n");
+  else deps.stderr(`${REFUSALS[plan.kind]}\n`);
   return code;
+}
+
+/** Returns what to print if there are no errors. */
+async function checkPlan(
+  plan: Plan,
+  disk: Disk,
+  loaded: LoadedConfig,
+  findings: Findings,
+): Promise<string> {
+  const { config, memberInitialized } = loaded;
+  if (plan.kind === "restart") {
+    if (memberInitialized) checkEtcdData(disk, config, { ...findings, isMigration: false });
+    return "The configuration is valid.";
+  }
+  if (!memberInitialized) {
+    findings.errors.add("run this check on a member's host, with its configuration");
+    return "";
+  }
+  if (plan.kind === "migration") {
+    checkEtcdData(disk, config, { ...findings, isMigration: true });
+    return plan.checkCluster(config, findings);
+  }
+  try {
+    return checkRollback(plan.version, loaded, readStoredData(disk, config), findings);
+  } catch (error) {
+    findings.errors.add(`failed to read the database: ${(error as Error).message}`);
+    return "";
+  }
 }
 
 /** Loads the configuration, and turns its log lines into findings. @throws StartupAborted */
@@ -211,7 +250,7 @@ async function checkDataDirectory(
 }
 
 function checkEtcdData(
-  { disk }: ConfigDeps,
+  disk: Disk,
   config: EtcdConfig,
   { errors, warnings, isMigration }: Findings & { readonly isMigration: boolean },
 ): void {

@@ -4,18 +4,19 @@
 
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
+import { ETCD_VERSION } from "../../src/base/etcd-version.ts";
 import { THRESHOLDS } from "../../src/base/health-thresholds.ts";
 import { type CommandPath, leafCommand, prepare, visibleCommands } from "../../src/cli/command.ts";
 import type { Flag } from "../../src/cli/flag-set.ts";
 import { commandTree as etcdctl } from "../../src/cmd/etcdctl/root.ts";
 import { commandTree as etcdutl } from "../../src/cmd/etcdutl/root.ts";
 import { FLAG_SECTIONS } from "../../src/config/flags.ts";
+import { etcdHasFlag } from "../../src/config/releases.ts";
 import { gatewayRoutes } from "../../src/net/gateway/gateway.ts";
 import { proxyCommands } from "../../src/proxy/commands.ts";
 import { ALL_RECORDS, type CorruptionPolicy } from "../../src/storage/local-record-table.ts";
 import { policyOf } from "../../src/wire/method-policy.ts";
 import { PROBLEMS } from "../../src/wire/problem-table.ts";
-import { FLAG_CASES } from "../../test/compat/flags/table.ts";
 import { ROOT } from "../paths.ts";
 import { alertRules, describeProblem } from "./alerts.ts";
 
@@ -122,7 +123,6 @@ function thresholdList(): string {
 }
 
 function flagsPage(): string[] {
-  const etcdFlags = new Set(["version", ...FLAG_CASES.map(({ name }) => name)]);
   return [
     "# Server flags",
     `Every flag of \`etcd\` can also be set with an environment variable: \`ETCD_MAX_WALS\` for
@@ -135,7 +135,7 @@ function flagsPage(): string[] {
         flags.map(({ name, kind, defaultValue, help }) => [
           code(`--${name}`),
           code(kind.format(defaultValue)),
-          prose(help) + (etcdFlags.has(name) ? "" : " **Quorate only.**"),
+          prose(help) + (etcdHasFlag(ETCD_VERSION, name) ? "" : " **Quorate only.**"),
         ]),
       ),
     ]),

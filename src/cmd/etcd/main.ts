@@ -41,12 +41,8 @@ async function run(signals: StopSignals): Promise<void> {
     return;
   }
   if (args[0] === "validate") {
-    const { validate } = await import("../../daemon/validate.ts");
-    const flags = args.slice(1).filter((arg) => arg !== "--migration");
-    const migration = args.includes("--migration")
-      ? await import("./migration-check.ts")
-      : undefined;
-    throw new StartupAborted(await validate(processConfigDeps(flags), migration?.checkMigration));
+    const { runValidate } = await import("./validate-command.ts");
+    throw new StartupAborted(await runValidate(args.slice(1)));
   }
   const loadedConfig = await loadConfig({ ...processConfigDeps(args), checkHost });
   const { log } = loadedConfig;

@@ -109,7 +109,7 @@ export function peerPortProblems({ reporting }: Cluster): KnownProblem[] {
       summary: `client certificates are accepted on the peer port of ${namesOf(exposed)}`,
       details: [
         "The peer port trusts the clients' CA and allows any name. An application that can reach that port can act as a member, and so read and change all keys regardless of its permissions.",
-        "Set --peer-cert-allowed-cn to the common names of all members, on one member at a time.",
+        "Set --peer-cert-allowed-cn to the common names of all members, on one member at a time. etcd before 3.5.15 accepts only one name, so remove the list before you go back to such a release.",
       ],
     }),
   ];

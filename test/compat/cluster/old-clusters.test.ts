@@ -2,10 +2,12 @@
 // @nightly because it needs several releases of etcd.
 
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
+import { execFileSync, spawnSync } from "node:child_process";
 import { rmSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { test } from "node:test";
+import { FLAGS } from "../../../src/config/flags.ts";
+import { etcdHasFlag } from "../../../src/config/releases.ts";
 import { etcdBinary } from "../../../tools/stock.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import type { ClusterMember, ProcessCluster } from "../../support/process-cluster.ts";
@@ -185,6 +187,40 @@ test("a cluster in NOSPACE migrates, and then accepts writes by itself", async (
     }
     await eventually(put);
     await cluster.assertEqual();
+  });
+});
+
+test("the rollback check knows which flags each release has", () => {
+  for (const release of ["3.4", "3.5.1", "3.5", "3.6"] as const) {
+    const run = (...args: string[]) => spawnSync(etcdBinary(release), args, { encoding: "utf8" });
+    const [version] = /3\.\d+\.\d+/.exec(run("--version").stdout)!;
+    for (const { name } of FLAGS) {
+      const isDefined = !run(`--${name}=?`, "--help").stderr.includes("not defined: -");
+      assert.equal(etcdHasFlag(version, name), isDefined, `--${name} in ${version}`);
+    }
+  }
+});
+
+test("a file above the quota fails the rollback check, whose advice lets etcd accept writes", async () => {
+  const quota = "--quota-backend-bytes=8000000";
+  await withCluster(root, ["3.5.1"], [quota], async ({ members }) => {
+    const member = members[0]!;
+    const { ctl, validate } = operatorOf(member);
+    await member.stop("SIGTERM");
+    member.start(["--quota-backend-bytes=64000000"], OUR_ETCD);
+    await member.untilHealthy(30_000);
+    const put = () => member.client.kv.put({ key: Buffer.from("k"), value: Buffer.alloc(100_000) });
+    for (let count = 0; count < 100; count++) await put();
+    await member.stop("SIGTERM");
+    assert.match(await validate("--rollback=3.5.1", quota), /^1 .*etcdctl reclaim.*NOT READY/s);
+
+    member.start(["--quota-backend-bytes=64000000"], OUR_ETCD);
+    await member.untilHealthy(30_000);
+    assert.match(await ctl("reclaim --yes"), /^0 /);
+    assert.match(await validate("--rollback", "3.5.1", quota), /^0 READY to go back/);
+    await restartAs(member, etcdBinary("3.5.1"));
+    await member.untilHealthy(30_000);
+    await put();
   });
 });
 
