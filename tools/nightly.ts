@@ -75,7 +75,7 @@ const JOBS: readonly Job[] = [
   { name: "flood", command: `${E2E} flood` },
   {
     name: "install",
-    command: `${E2E} install && ${E2E} install cluster`,
+    command: `${E2E} install && ${E2E} migration`,
     needs: {
       ar: "binutils",
       debootstrap: "debootstrap",

@@ -10,7 +10,7 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { once } from "node:events";
-import { cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { cpSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { connect, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
@@ -86,11 +86,13 @@ async function prepareAndRunIsolated(): Promise<never> {
   console.log(`working in ${directory}`);
   const release = join(releaseDirectory(), `quorate-v${PRODUCT_VERSION}`);
   cpSync(`${release}-oci.tar`, join(directory, "image.tar"));
+  const portable = readdirSync(releaseDirectory()).find((file) => file.includes("-portable-"))!;
+  cpSync(join(releaseDirectory(), portable), join(directory, portable));
   cpSync(join(findRoot(), "deploy/compose.yaml"), join(directory, "deploy/compose.yaml"));
   run("tar", ["xf", `${release}-chart.tgz`, "--transform=s|^quorate|deploy/chart|"], {
     cwd: directory,
   });
-  cpSync(stockBinaries("3.6")["etcd"]!, join(directory, "etcd"));
+  cpSync(stockBinaries("3.5")["etcd"]!, join(directory, "etcd"));
   const crds = Object.entries(CRDS).flatMap(([module, files]) => {
     const args = ["mod", "download", "-json", module];
     const { Dir } = JSON.parse(execFileSync("go", args, { cwd: directory, encoding: "utf8" }));
@@ -147,18 +149,30 @@ async function checkCluster(size: number): Promise<void> {
 
 async function startOnEtcd(): Promise<void> {
   await node.startRuntime();
-  await node.importBinary("registry.k8s.io/etcd:3.6.0", "etcd");
+  await node.importBinary("registry.k8s.io/etcd:3.5.37-0", "etcd");
   await node.importArchive("registry.example/etcd", "image.tar");
-  await node.configureEtcd({ local: { imageTag: "3.6.0" } });
+  await node.configureEtcd({ local: { imageTag: "3.5.37-0" } });
   await node.startKubernetes();
 }
 
 async function migrateControlPlane(): Promise<void> {
   await node.run("kubectl create configmap before-migration");
-  await node.run(guideCode("kubeadm", "Migrate a cluster"));
+  const manifest = (): string => readFileSync("/etc/kubernetes/manifests/etcd.yaml", "utf8");
+  const original = manifest();
+  // The node has no registry to pull from, so its images have been imported.
+  const crictl = 'crictl() { ctr --namespace k8s.io images list --quiet | grep -Fx "$2"; }\n';
+  const paste = (heading: string): Promise<string> =>
+    node.run(
+      crictl + guideCode("migration", "Set up for kubeadm") + guideCode("migration", heading),
+    );
+  await node.run(`mount -t tmpfs tmpfs /opt\n${guideCode("migration", "1. Get the tools")}`);
+  assert.match(await paste("Run the check"), /^READY to migrate/m);
+  await paste("Switch kubeadm");
+  await paste("Back on kubeadm");
+  assert.equal(manifest(), original);
+  await paste("Switch kubeadm");
   await node.until("kubectl create configmap after-migration --dry-run=server");
   await node.until("kubectl get configmap before-migration");
-  const manifest = (): string => readFileSync("/etc/kubernetes/manifests/etcd.yaml", "utf8");
   const migrated = manifest();
   await node.configureEtcd(parse(guideCode("kubeadm", "Create a cluster", "yaml")).etcd);
   assert.equal(manifest(), migrated);

@@ -5,7 +5,6 @@
 //
 //   apt-get install debootstrap systemd-container skopeo umoci runc
 //   npm run test:e2e -- install [bookworm]      (as root, with Go; the default is trixie)
-//   npm run test:e2e -- install cluster         migrates three members of Debian 12, and goes back
 
 import assert from "node:assert/strict";
 import { spawn, spawnSync } from "node:child_process";
@@ -27,15 +26,14 @@ import { releaseDirectory } from "../support/programs.ts";
 import { atIntervals, until } from "../support/until.ts";
 import { cachedDebianRoot, Machine, run } from "./machine.ts";
 
-const isCluster = process.argv[3] === "cluster";
-const suite = isCluster ? "bookworm" : (process.argv[3] ?? "trixie");
+const suite = process.argv[3] ?? "trixie";
 const architecture = process.arch === "x64" ? "amd64" : "arm64";
 const release = releaseDirectory();
 const root = mkdtempSync(join(tmpdir(), "quorate-install-"));
 
-/** Boots a machine that has the release files in /srv. With `neighbor`, both share a network. */
-async function startMachine(name: string, system: string, neighbor?: Machine): Promise<Machine> {
-  const machine = await Machine.start(join(root, name), system, neighbor ?? "private");
+/** Boots a machine that has the release files in /srv. */
+async function startMachine(name: string, system: string): Promise<Machine> {
+  const machine = await Machine.start(join(root, name), system, "private");
   const files = readdirSync(release).filter((file) => file.includes(architecture));
   for (const file of files) copyFileSync(join(release, file), join(machine.folder, "srv", file));
   return machine;
@@ -144,62 +142,6 @@ async function testReplaceDebianPackage(system: string): Promise<void> {
   machine.stop();
 }
 
-async function testMigrateCluster(system: string): Promise<void> {
-  const machines: Machine[] = [];
-  const urlOf = (n: number, port: number): string => `http://127.0.0.1${n}:${port}`;
-  for (const n of [1, 2, 3]) {
-    const machine = await startMachine(`n${n}`, system, machines[0]);
-    machine.run(`apt-get install --yes ./etcd-server_3.4*.deb ./etcd-client*.deb
-      systemctl stop etcd; rm -r /var/lib/etcd/default
-      printf '%s\\n' ETCD_{LISTEN,ADVERTISE}_CLIENT_URLS=${urlOf(n, 2379)} \
-        ETCD_{LISTEN,INITIAL_ADVERTISE}_PEER_URLS=${urlOf(n, 2380)} ETCD_PROXY=off \
-        ETCD_INITIAL_CLUSTER=${[1, 2, 3].map((peer) => `n${peer}=${urlOf(peer, 2380)}`)} >>/etc/default/etcd`);
-    machines.push(machine);
-  }
-  const [first, second] = machines as [Machine, Machine];
-  const onAll = (commands: string) =>
-    Promise.all(machines.map((one) => one.runConcurrently(commands)));
-  const ctl = (args: string): string =>
-    second.run(
-      `/opt/quorate/usr/bin/etcdctl --endpoints=${urlOf(2, 2379)} --command-timeout=30s ${args}`,
-    );
-  const guide = (heading: string): string => guideCode("migration", heading);
-  await onAll("systemctl start etcd");
-  assert.match(
-    second.run(guide("Use the tools first") + guide("1. Check compatibility")),
-    /stop ALL/,
-  );
-
-  // The mistake of upgrading one member, first while it runs and then after stopping it.
-  const install = guide("All members at once").trim();
-  const refusal = first.run(
-    `${install} 2>&1 || true; etcd --version; etcdctl version; systemctl is-active etcd`,
-  );
-  assert.match(refusal, /not upgrading.*etcd Version: 3\.4.*etcdctl version: 3\.4/s);
-  first.run("systemctl stop etcd");
-  const waiting = first.runConcurrently(install);
-  first.run(
-    "timeout 120 sh -c 'until journalctl -u etcd | grep \"not joining\"; do sleep 1; done'",
-  );
-  ctl("put key1 kept");
-  assert.match(ctl("status || true"), /Quorate on n1 cannot join etcd 3\.4/);
-
-  const others = machines.slice(1);
-  for (const machine of others) machine.run("systemctl stop etcd");
-  await Promise.all([waiting, ...others.map((machine) => machine.runConcurrently(install))]);
-  ctl("put key2 kept");
-  assert.match(ctl("status --cluster || true"), /(^n\d +\w+ +\w+ +\d.*\n){3}/m);
-
-  ctl("snapshot save back.db");
-  for (const { folder } of machines)
-    copyFileSync(join(second.folder, "srv/back.db"), join(folder, "srv/back.db"));
-  await onAll("systemctl stop etcd");
-  await onAll(guide("Back to etcd 3.4"));
-  assert.equal(ctl("get key --prefix --print-value-only"), "kept\nkept\n");
-  assert.match(ctl("status"), /(healthy +etcd 3\.4.*){3}/s);
-  for (const machine of machines) machine.stop();
-}
-
 async function testTarball(system: string): Promise<void> {
   const machine = await startMachine("archive", system);
   assert.match(machine.run(guideCode("install", "Any other Linux")), /greeting\nhello/);
@@ -252,12 +194,9 @@ async function testImage(): Promise<void> {
 
 checkDownloadSizes();
 const system = cachedDebianRoot(suite);
-if (isCluster) await testMigrateCluster(system);
-else {
-  await testFreshInstall(system);
-  await testReplaceDebianPackage(system);
-  await testTarball(system);
-  await testWatchdogAndRollback(system);
-  await testImage();
-}
+await testFreshInstall(system);
+await testReplaceDebianPackage(system);
+await testTarball(system);
+await testWatchdogAndRollback(system);
+await testImage();
 rmSync(root, { recursive: true });

@@ -56,7 +56,7 @@ test("the backup guide's commands succeed", async (t) => {
   await hosts.runGuide("backup");
 });
 
-test("the upgrade guide's commands upgrade each host and enable a downgrade", async (t) => {
+test("the upgrade guide's commands upgrade each host", async (t) => {
   const hosts = hostsFor(t);
   await hosts.startCluster();
   // The directory also holds the package for another architecture and Debian's own.
@@ -84,11 +84,6 @@ test("the upgrade guide's commands upgrade each host and enable a downgrade", as
   assert.match(await hosts.runGuideSection("upgrade", "With a package"), /^NOT UPGRADED/m);
   assert.doesNotMatch(await hosts.runGuideSection("upgrade", "With a tarball"), /NOT UPGRADED/);
   assert.match(await hosts.run("n3", "cat /usr/local/bin/etcd"), /# new/);
-  hosts.offline.clear();
-  assert.match(
-    await hosts.runGuideSection("upgrade", "Go back to etcd"),
-    /Downgrade enable success/,
-  );
 });
 
 test("a typo stops a rolling change, and a member is moved and removed", async (t) => {
