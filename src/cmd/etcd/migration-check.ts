@@ -28,6 +28,7 @@ import { fetchMetrics, metricValue } from "../etcdctl/commands/admin/etcd-facts.
 import { checkCluster } from "../etcdctl/commands/admin/status.ts";
 import { CtlSession } from "../etcdctl/session/ctl-session.ts";
 import { defineGlobals } from "../etcdctl/session/globals.ts";
+import { clientDifferences } from "./client-differences.ts";
 
 /** A comparison is repeated if a write may have come between two members' responses. */
 const COMPARISON_ATTEMPTS = 8;
@@ -63,6 +64,12 @@ export async function checkMigration(config: EtcdConfig, findings: Findings): Pr
       warnings.add("no member at the endpoints has this configuration's peer URL");
     }
     await compareVoters(session, report, findings);
+    const facts = {
+      versions: report.members.filter(runsEtcd).map(({ etcdVersion }) => etcdVersion),
+      hasGateway: config.enableGrpcGateway,
+      hasUsers: await hasUsers(session),
+    };
+    for (const text of clientDifferences(facts)) warnings.add(text);
     return `READY to migrate. ${procedureOf(report)} See docs/guides/migration.md.`;
   } catch (error) {
     errors.add(
@@ -89,6 +96,15 @@ function openSession({ advertiseClientUrls, tls }: EtcdConfig): CtlSession {
   const io = { console: processConsole(), environment, open, sleep, nowMs: monotonicMs };
   const signals = { interrupted: () => new Promise<void>(() => {}), onStarted() {} };
   return new CtlSession({ ...io, ...signals }, globals, globals.flags, /* extraVariables */ []);
+}
+
+/** Stands in for AuthStatus, which etcd 3.4 lacks. Only authentication can deny this request. */
+async function hasUsers(session: CtlSession): Promise<boolean> {
+  const auth = new Auth(await session.client());
+  return auth.userList(session.callOptions).then(
+    ({ users }) => users.length > 0,
+    () => true,
+  );
 }
 
 function procedureOf({ members }: HealthReport): string {
