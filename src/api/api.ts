@@ -90,7 +90,7 @@ function serviceMethods(member: Member): [string, Method][] {
     activity,
     recordRead: (revision) => member.maintenance.needs.recordRead(revision),
     leaseExists: state.leases.exists,
-    isLearner: () => status.isLearner,
+    learnerRejection: () => status.learnerRejection,
     awaitCompaction: (done) => member.compactor.awaitDurable(done),
   });
   const lockBackend: LockBackend = {

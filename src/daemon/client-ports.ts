@@ -335,6 +335,7 @@ export class ClientPorts {
           limits: this.#limits(),
           metrics: grpcMetrics,
           budget: this.bufferBudget,
+          hasOldClients: () => this.#status!.hasOldClients,
         })
       : undefined;
     const hasSeparateHttpPort = config.listenClientHttpUrls.length > 0;

@@ -110,6 +110,14 @@ export class Members {
     this.downgrade = { enabled: false, targetVersion: "" };
   }
 
+  /**
+   * True if the cluster comes from etcd 3.4 or 3.5. Its clients may be of the same age, so they get
+   * the responses of 3.5 where they depend on them (docs/COMPATIBILITY.md). Apply must ignore this.
+   */
+  get hasOldClients(): boolean {
+    return this.clusterVersion === "3.5.0" || this.clusterVersion === "3.4.0";
+  }
+
   find(id: bigint): MemberRecord | undefined {
     return this.#members.get(id);
   }

@@ -105,3 +105,12 @@ export const Errors: Readonly<Record<ErrorName, RpcError>> = Object.fromEntries(
     ]),
   ),
 ) as Record<ErrorName, RpcError>;
+
+/**
+ * `Errors.NotSupportedForLearner` with its code in etcd 3.4 and 3.5. It is the only code after
+ * which their Go clients, and Patroni, try another member.
+ */
+export const LEARNER_UNAVAILABLE: RpcError = new RpcError(
+  Code.Unavailable,
+  Errors.NotSupportedForLearner.message,
+);

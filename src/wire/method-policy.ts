@@ -16,6 +16,11 @@ interface MethodDeclaration {
    */
   readonly permission: "anyone" | "messages" | "user" | "admin";
   /**
+   * Set this if clients of etcd 3.4 and 3.5 call the method without logging in, and the response
+   * reveals no keys. A cluster from those versions then requires no user. Default: false.
+   */
+  readonly isOpenToOldClients?: boolean;
+  /**
    * Which limit of a throttle applies to a call. With "by-request", the handler decides after it
    * has read the request (see `Admission.throttleAndWrite`).
    *
@@ -163,8 +168,10 @@ export const METHOD_DECLARATIONS: Readonly<Record<string, MethodDeclaration>> = 
     throttledAs: "never",
     routes: ["/v3/cluster/member/promote"],
   },
+  // Patroni before 4.0.8 lists the members before it logs in.
   [Paths.Cluster.MemberList]: {
     permission: "user",
+    isOpenToOldClients: true,
     throttledAs: "never",
     routes: ["/v3/cluster/member/list"],
   },
@@ -178,6 +185,7 @@ export const METHOD_DECLARATIONS: Readonly<Record<string, MethodDeclaration>> = 
   },
   [Paths.Maintenance.Status]: {
     permission: "user",
+    isOpenToOldClients: true,
     throttledAs: "never",
     routes: ["/v3/maintenance/status"],
     isServedByLearner: true,
@@ -449,6 +457,7 @@ export function policyOf(path: string): MethodPolicy {
   const {
     permission,
     throttledAs,
+    isOpenToOldClients = false,
     isServedByLearner = false,
     hasCallerLimits = true,
   } = declaration;
@@ -457,6 +466,7 @@ export function policyOf(path: string): MethodPolicy {
   return {
     path,
     permission,
+    isOpenToOldClients,
     throttledAs,
     isServedByLearner,
     hasCallerLimits,

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { AuthFeature } from "../../../test/simulation/features/auth.ts";
-import { startMemberWithAuth } from "../../../test/simulation/test-cluster.ts";
+import { startMemberWithAuth, TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { FakeStream } from "../../../test/support/fake-call.ts";
 import { Errors } from "../../wire/errors.ts";
 import { METHODS, Paths } from "../../wire/generated/services.ts";
@@ -65,4 +65,29 @@ test("streams that open without authentication check permissions on each message
   authMember.served.open(Paths.Lease.LeaseKeepAlive, call).onMessage(Uint8Array.of(8, 1), 0, 2);
   authMember.run(100);
   assert.equal(call.error, Errors.UserEmpty);
+});
+
+test("a cluster from etcd 3.5 opens only the member list, the status and renewals to anyone", () => {
+  const cluster = TestCluster.started({ size: 1, auth: true });
+  const authMember = cluster.auth;
+  cluster.member(1).state.members.setClusterVersion("3.5.0");
+  for (const metadata of [{}, { authorization: "Bearer abcdefghijklmnop.12" }]) {
+    authMember.metadata = () => metadata;
+    const open = Object.entries(METHOD_DECLARATIONS)
+      .filter(([, { permission }]) => permission === "user" || permission === "admin")
+      .map(([path]) => path)
+      .filter(
+        (path) =>
+          !/name is empty|invalid auth token/.test(
+            `${callForError(authMember, "", path)?.message}`,
+          ),
+      );
+    assert.deepEqual(open, [Paths.Cluster.MemberList, Paths.Maintenance.Status]);
+    const responses: Uint8Array[] = [];
+    const call = new FakeStream((message) => responses.push(message), metadata);
+    authMember.served.open(Paths.Lease.LeaseKeepAlive, call).onMessage(Uint8Array.of(8, 1), 0, 2);
+    authMember.run(100);
+    assert.deepEqual([call.error, responses.length], [undefined, 1]);
+    assert.equal(authMember.watch("", { key: Buffer.from("a") }).responses[0]!.canceled, true);
+  }
 });

@@ -35,7 +35,8 @@ export interface KvBackend extends ServiceContext {
    */
   recordRead(revision: number): void;
   readonly leaseExists: Leases["exists"];
-  isLearner(): boolean;
+  /** See `MemberStatus.learnerRejection`. */
+  learnerRejection(): RpcError | null;
   /** See `Compactor.awaitDurable`. */
   awaitCompaction(done: (error: RpcError | null) => void): void;
 }

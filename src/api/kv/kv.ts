@@ -183,7 +183,7 @@ export class KvService {
   }
 
   #checkLearner(isSerializable: boolean): RpcError | null {
-    return this.#member.isLearner() && !isSerializable ? Errors.NotSupportedForLearner : null;
+    return isSerializable ? null : this.#member.learnerRejection();
   }
 
   readonly #handleDeleteRange = (

@@ -4,9 +4,9 @@
 // the call's account in a shared memory budget (io/shared-budget.ts).
 
 import type { Evictable, MemoryAccount } from "../../io/shared-budget.ts";
-import { Errors } from "../../wire/errors.ts";
+import { Errors, LEARNER_UNAVAILABLE } from "../../wire/errors.ts";
 import type { ServiceMethod } from "../../wire/generated/services.ts";
-import { JsonMessageReader } from "../../wire/json/message-reader.ts";
+import { type JsonDialect, JsonMessageReader } from "../../wire/json/message-reader.ts";
 import { JsonError } from "../../wire/json/scanner.ts";
 import { JsonMessagePrinter, toJson } from "../../wire/json/to-json.ts";
 import type { MessageDescriptor } from "../../wire/protobuf/descriptor.ts";
@@ -48,12 +48,6 @@ const malformedResponse = new RpcError(
   Code.Internal,
   "etcdserver: malformed response; see the member's log",
 );
-
-/**
- * Patroni connects to any member in the member list, and tries another one only after Unavailable.
- * After etcd's FailedPrecondition, it stays with a learner indefinitely and cannot renew its lease.
- */
-const learnerUnavailable = new RpcError(Code.Unavailable, Errors.NotSupportedForLearner.message);
 
 export class GatewayCall implements UnaryCall, StreamCall, Evictable {
   static {
@@ -238,7 +232,8 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
 
   #fail(error: RpcError, endedByMethod: boolean): void {
     this.#finish(endedByMethod, error);
-    const sent = error === Errors.NotSupportedForLearner ? learnerUnavailable : error;
+    // Even the newest Patroni stays with a learner after FailedPrecondition, and loses its lease.
+    const sent = error === Errors.NotSupportedForLearner ? LEARNER_UNAVAILABLE : error;
     if (this.#isUnary) this.#output.fail(sent);
     else this.#messages.afterPending(() => this.#output.failStream(sent));
   }
@@ -303,11 +298,12 @@ export class GatewayRequest {
     route: ServiceMethod;
     limits: RequestLimits;
     isEager: boolean;
+    dialect: JsonDialect;
   }) {
     this.#call = options.call;
     this.#method = options.method;
     this.#limits = options.limits;
-    this.#reader = new JsonMessageReader(options.route.request);
+    this.#reader = new JsonMessageReader(options.route.request, options.dialect);
     this.#isEager = options.isEager || options.method.kind === "bidi-stream";
   }
 

@@ -215,7 +215,9 @@ const methods: MethodTable = new Map<string, Method>([
 const metrics = new GrpcMetrics(methods);
 const limits = { maxMessageBytes: 1000 };
 const budget = new SharedBudget(clock, 1 << 20);
+let hasOldClients = false;
 const gateway = new JsonGateway({
+  hasOldClients: () => hasOldClients,
   clock,
   log: silentLogger,
   methods,
@@ -562,6 +564,43 @@ test("a learner's rejection is Unavailable, so that Patroni tries another member
   await noted("watch opened");
   watchCall!.fail(Errors.NotSupportedForLearner);
   assert.match(await stream, status);
+});
+
+test("a cluster from etcd 3.5 keeps that version's errors", async (t) => {
+  hasOldClients = true;
+  t.after(() => (hasOldClients = false));
+  const text = '"etcdserver: key is not provided"';
+  const unary = `{"error":${text},"code":3,"message":${text}}`;
+  assert.equal(await roundTrip("POST /v3/kv/put", "{}"), errorResponse("400 Bad Request", unary));
+  const stream =
+    '{"error":{"grpc_code":1,"http_code":408,"code":1,"message":"etcdserver: watch canceled",' +
+    '"http_status":"Request Timeout"}}';
+  const requests = '{"create_request":{}}{"cancel_request":{}}';
+  assert.ok((await roundTrip("POST /v3/watch", requests)).endsWith(chunks(stream)));
+  assert.match(await roundTrip("GET /v3/kv/put", ""), /^HTTP\/1.1 405 .*\nMethod Not Allowed\n$/s);
+  assert.match(await roundTrip("POST /v3/nosuch", ""), /^HTTP\/1.1 404 .*\nNot Found\n$/s);
+
+  for (const [path, request, expected] of [
+    ["/v3/kv/put", "{}", unary],
+    ["/v3/watch", requests, stream],
+  ] as const) {
+    const [client] = await openSocket(path);
+    client.send(clientFrame(1, request));
+    await client.untilClosed();
+    assert.deepEqual(framesOf(await client.until(() => true)).at(-2), [1, expected]);
+  }
+});
+
+test("only a cluster from etcd 3.5 accepts wrapped base64, and null as a request", async (t) => {
+  const wrapped = '{"key":"YQ==\\n"}';
+  assert.match(await roundTrip("POST /v3/kv/put", wrapped), /^HTTP\/1.1 400 /);
+  assert.match(await roundTrip("POST /v3/kv/range", "null"), /^HTTP\/1.1 400 /);
+  hasOldClients = true;
+  t.after(() => (hasOldClients = false));
+  assert.match(await roundTrip("POST /v3/kv/put", wrapped), /^HTTP\/1.1 200 /);
+  assert.equal(Buffer.from(lastPut!.key).toString(), "a");
+  assert.match(await roundTrip("POST /v3/kv/range", "null"), /^HTTP\/1.1 200 /);
+  assert.match(await roundTrip("POST /v3/kv/range", '"null"'), /^HTTP\/1.1 400 /);
 });
 
 test("a stream with a single request sends all of its responses", async () => {

@@ -6,12 +6,14 @@
 //   HttpOutput ◄──────── protobuf → JSON ◄──────┘
 //
 // Status codes, headers and error messages match etcd's grpc-gateway, except for the code with
-// which a learner rejects a request. CORS and Host checks are in http1/web-requests.ts.
+// which a learner rejects a request. etcd 3.6 changed the format of errors, so each call has the
+// dialect of its cluster's version. CORS and Host checks are in http1/web-requests.ts.
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Timer } from "../../io/io.ts";
 import type { SharedBudget } from "../../io/shared-budget.ts";
 import { METHODS, type ServiceMethod } from "../../wire/generated/services.ts";
+import type { JsonDialect } from "../../wire/json/message-reader.ts";
 import { METHOD_DECLARATIONS } from "../../wire/method-policy.ts";
 import { ClientInfo, type MethodTable } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
@@ -46,6 +48,8 @@ interface JsonGatewayOptions {
   readonly metrics: GrpcMetrics;
   /** The budget for memory held on behalf of clients. */
   readonly budget: SharedBudget;
+  /** Reports whether the cluster comes from etcd 3.4 or 3.5. Default: it does not. */
+  readonly hasOldClients?: () => boolean;
 }
 
 export class JsonGateway {
@@ -64,14 +68,14 @@ export class JsonGateway {
   handle(exchange: HttpExchange, isCertificateLogin: boolean): boolean {
     const path = gatewayPath(exchange.url);
     if (path === undefined) return false;
-    const output = new HttpOutput(exchange);
+    const output = new HttpOutput(exchange, this.#dialect);
     const route = gatewayRoutes.get(path);
     if (route === undefined) {
-      output.fail(notFound);
+      output.failRouting(notFound);
       return true;
     }
     if (exchange.method !== "POST") {
-      output.fail(methodNotAllowed);
+      output.failRouting(methodNotAllowed);
       return true;
     }
     const peer: GatewayPeer = {
@@ -102,16 +106,20 @@ export class JsonGateway {
 
   /** Serves a WebSocket on a gateway path. Each WebSocket message is one JSON message. */
   handleWebSocket(exchange: Http1Exchange): void {
-    acceptWebSocket(exchange, this.#options.clock.jobs.clients, (webSocket) =>
+    acceptWebSocket(exchange, this.#options.clock.jobs.clients, this.#dialect, (webSocket) =>
       this.#serveWebSocket(exchange, webSocket),
     );
+  }
+
+  get #dialect(): JsonDialect {
+    return this.#options.hasOldClients?.() === true ? "3.5" : "3.7";
   }
 
   #serveWebSocket(exchange: HttpExchange, webSocket: WebSocketOutput): void {
     const { headers } = exchange;
     const route = gatewayRoutes.get(gatewayPath(exchange.url) ?? "");
     if (route === undefined) {
-      webSocket.fail(notFound);
+      webSocket.fail(notFound.rpcError);
       return;
     }
     const bearer = bearerAuthorization(headers["sec-websocket-protocol"]);
@@ -172,7 +180,7 @@ export class JsonGateway {
       call.fail(unknownMethod(route.path, this.#services));
       return undefined;
     }
-    incoming = new GatewayRequest({ call, method, route, limits, isEager });
+    incoming = new GatewayRequest({ call, method, route, limits, isEager, dialect: this.#dialect });
     incoming.open();
     if (timeout !== 0 && !call.isCanceled) {
       timer = clock.after(Math.max(timeout, 0), () => call.abort(deadlineExceeded));

@@ -3,10 +3,12 @@
 // error is sent as its last object. Headers are deferred until the first response, so that an early
 // error still gets its own HTTP status.
 
+import type { JsonDialect } from "../../wire/json/message-reader.ts";
 import { type JsonStyle, quoteJson } from "../../wire/json/to-json.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { TIMEOUT_UNIT_MS } from "../grpc/text.ts";
-import type { HeaderList, HttpExchange } from "../http1/exchange.ts";
+import { httpStatusText } from "../http1/connection.ts";
+import { type HeaderList, type HttpExchange, sendPlainError } from "../http1/exchange.ts";
 import type { HttpHeaders } from "../http1/http-reader.ts";
 
 export interface GatewayOutput {
@@ -37,9 +39,11 @@ const JSON_HEADERS: HeaderList = [...JSON_TYPE, ["Grpc-Metadata-Content-Type", "
 
 export class HttpOutput implements GatewayOutput {
   readonly #exchange: HttpExchange;
+  readonly #dialect: JsonDialect;
 
-  constructor(exchange: HttpExchange) {
+  constructor(exchange: HttpExchange, dialect: JsonDialect) {
     this.#exchange = exchange;
+    this.#dialect = dialect;
   }
 
   get queuedBytes(): number {
@@ -63,8 +67,14 @@ export class HttpOutput implements GatewayOutput {
   fail(error: RpcError): void {
     const isUnauthenticated = error.code === Code.Unauthenticated;
     const authHeaders: HeaderList = isUnauthenticated ? [["Www-Authenticate", error.message]] : [];
-    const body = errorJson(error, "spaced");
-    this.#exchange.respond(httpStatusOf(error.code), [...JSON_TYPE, ...authHeaders], body);
+    const status = httpStatusOf(error.code, this.#dialect);
+    this.#exchange.respond(status, [...JSON_TYPE, ...authHeaders], errorJson(error, this.#dialect));
+  }
+
+  /** Rejects a request whose path or HTTP method matches no route. */
+  failRouting(error: RoutingError): void {
+    if (this.#dialect === "3.7") this.fail(error.rpcError);
+    else sendPlainError(this.#exchange, error.oldStatus, error.rpcError.message);
   }
 
   /**
@@ -78,8 +88,9 @@ export class HttpOutput implements GatewayOutput {
 
   failStream(error: RpcError): void {
     const exchange = this.#exchange;
-    if (!exchange.hasResponseBegun) exchange.begin(httpStatusOf(error.code), JSON_TYPE);
-    exchange.write([Buffer.from(`{"error":${errorJson(error, "compact")}}\n`)]);
+    const dialect = this.#dialect;
+    if (!exchange.hasResponseBegun) exchange.begin(httpStatusOf(error.code, dialect), JSON_TYPE);
+    exchange.write([Buffer.from(`${streamErrorJson(error, dialect)}\n`)]);
     exchange.end();
   }
 
@@ -118,20 +129,55 @@ const STATUS_OF_CODE: Readonly<Record<Code, number>> = {
   [Code.Unauthenticated]: 401,
 };
 
-function httpStatusOf(code: Code): number {
-  return STATUS_OF_CODE[code];
+function httpStatusOf(code: Code, dialect: JsonDialect): number {
+  return code === Code.Canceled && dialect === "3.5" ? 408 : STATUS_OF_CODE[code];
 }
 
-/** google.rpc.Status as JSON. */
-export function errorJson(error: RpcError, style: JsonStyle): string {
-  const parts: string[] = [];
-  if (error.code !== Code.OK) parts.push(`"code":${error.code}`);
-  if (error.message !== "") parts.push(`"message":${quoteJson(error.message, style)}`);
-  return `{${parts.join(style === "spaced" ? ", " : ",")}}`;
+/**
+ * The response to a failed unary call. etcd 3.5 repeats the message as "error", which is the only
+ * field by which Patroni 3.0 recognizes it.
+ */
+export function errorJson(error: RpcError, dialect: JsonDialect): string {
+  if (dialect === "3.7") return `{${statusFields(error, "spaced").join(", ")}}`;
+  return `{"error":${quoteJson(error.message, "compact")},${statusFields(error, "compact").join()}}`;
 }
 
-export const notFound: RpcError = new RpcError(Code.NotFound, "Not Found");
-export const methodNotAllowed: RpcError = new RpcError(Code.Unimplemented, "Method Not Allowed");
+/**
+ * The last message of a failed stream. etcd 3.5 has "grpc_code" instead of "code". Its dialect gets
+ * both, because newer clients may use the same cluster.
+ */
+export function streamErrorJson(error: RpcError, dialect: JsonDialect): string {
+  const fields = statusFields(error, "compact");
+  if (dialect === "3.5") {
+    const status = httpStatusOf(error.code, dialect);
+    fields.unshift(`"grpc_code":${error.code}`, `"http_code":${status}`);
+    fields.push(`"http_status":"${httpStatusText(status)}"`);
+  }
+  return `{"error":{${fields.join()}}}`;
+}
+
+/** The fields of google.rpc.Status as JSON. */
+function statusFields({ code, message }: RpcError, style: JsonStyle): string[] {
+  const fields: string[] = [];
+  if (code !== Code.OK) fields.push(`"code":${code}`);
+  if (message !== "") fields.push(`"message":${quoteJson(message, style)}`);
+  return fields;
+}
+
+interface RoutingError {
+  readonly rpcError: RpcError;
+  /** etcd 3.5 responds with this HTTP status, and with the message as plain text. */
+  readonly oldStatus: number;
+}
+
+export const notFound: RoutingError = {
+  rpcError: new RpcError(Code.NotFound, "Not Found"),
+  oldStatus: 404,
+};
+export const methodNotAllowed: RoutingError = {
+  rpcError: new RpcError(Code.Unimplemented, "Method Not Allowed"),
+  oldStatus: 405,
+};
 
 /**
  * Parses a Grpc-Timeout header into milliseconds; 0 means no timeout. The gateway's syntax and

@@ -11,11 +11,18 @@ import { STEP_US, type Steps } from "../../base/job.ts";
 import type { JobQueue } from "../../io/job-queue.ts";
 import type { MemoryAccount } from "../../io/shared-budget.ts";
 import { type Requester, stallMeter } from "../../io/stall-meter.ts";
+import type { JsonDialect } from "../../wire/json/message-reader.ts";
 import type { RpcError } from "../../wire/status.ts";
 import type { Http1Exchange } from "../http1/connection.ts";
 import { DrainWatcher } from "../http1/exchange.ts";
 import { WRITE_STALL_MS } from "../limits.ts";
-import { errorJson, type GatewayOutput, MESSAGE_BEGIN, MESSAGE_END } from "./http-output.ts";
+import {
+  errorJson,
+  type GatewayOutput,
+  MESSAGE_BEGIN,
+  MESSAGE_END,
+  streamErrorJson,
+} from "./http-output.ts";
 
 /**
  * Limits one JSON message to four times the largest request, as for HTTP bodies.
@@ -64,6 +71,7 @@ async function loadServer(): Promise<WebSocketServer> {
 export function acceptWebSocket(
   exchange: Http1Exchange,
   queue: JobQueue,
+  dialect: JsonDialect,
   onAccepted: (webSocket: WebSocketOutput) => void,
 ): void {
   const { socket, head } = exchange.hijack();
@@ -77,7 +85,7 @@ export function acceptWebSocket(
       socket.setTimeout(WRITE_STALL_MS, () => {
         if (webSocket.bufferedAmount > 0) webSocket.terminate();
       });
-      onAccepted(new WebSocketOutput(webSocket, socket));
+      onAccepted(new WebSocketOutput(webSocket, socket, dialect));
       socket.resume();
     });
   };
@@ -106,12 +114,14 @@ export function bearerAuthorization(protocol: string | undefined): string | unde
 export class WebSocketOutput implements GatewayOutput {
   readonly #webSocket: WebSocket;
   readonly #socket: Duplex;
+  readonly #dialect: JsonDialect;
   readonly #drain: DrainWatcher;
   #account: MemoryAccount | null = null;
   /** Output bytes currently charged to the account. */
   #chargedBytes = 0;
 
-  constructor(webSocket: WebSocket, socket: Duplex) {
+  constructor(webSocket: WebSocket, socket: Duplex, dialect: JsonDialect) {
+    this.#dialect = dialect;
     this.#webSocket = webSocket;
     this.#socket = socket;
     this.#drain = new DrainWatcher({
@@ -182,7 +192,7 @@ export class WebSocketOutput implements GatewayOutput {
   }
 
   fail(error: RpcError): void {
-    this.respond(errorJson(error, "spaced"));
+    this.respond(errorJson(error, this.#dialect));
   }
 
   sendMessage(json: readonly Uint8Array[]): void {
@@ -194,7 +204,7 @@ export class WebSocketOutput implements GatewayOutput {
   }
 
   failStream(error: RpcError): void {
-    this.respond(`{"error":${errorJson(error, "compact")}}`);
+    this.respond(streamErrorJson(error, this.#dialect));
   }
 
   end(): void {

@@ -219,8 +219,10 @@ export class Authentication implements AuthStoreListener {
    * needs permission for all keys of the lease.
    */
   checkRenewal(call: CallCredentials, lease: bigint): Authorization {
-    if (!this.isEnabled) return null;
-    const { leases, permissions } = this.#deps.state;
+    const { leases, members, permissions } = this.#deps.state;
+    // etcd 3.4 and early 3.5 never check a renewal, so their clients do not replace an expired token
+    // for one. Patroni 3.0 would demote its primary instead.
+    if (!this.isEnabled || members.hasOldClients) return null;
     const authInfo = this.identify(call);
     if (authInfo instanceof RpcError) return authInfo;
     if (authInfo.username === "") return Errors.UserEmpty;

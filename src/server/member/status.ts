@@ -2,7 +2,9 @@ import type { Raft } from "../../raft/raft.ts";
 import type { RaftStatus } from "../../raft/ready.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
+import { Errors, LEARNER_UNAVAILABLE } from "../../wire/errors.ts";
 import { type AlarmMember, AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
+import type { RpcError } from "../../wire/status.ts";
 import type { DiskHealthSubsystem } from "../disk/subsystem.ts";
 import type { Quarantine } from "../integrity/quarantine.ts";
 
@@ -64,6 +66,17 @@ export class MemberStatus {
 
   get isLearner(): boolean {
     return this.#raft.isLearner;
+  }
+
+  /** The error for a request that only voters serve. Null if this member is a voter. */
+  get learnerRejection(): RpcError | null {
+    if (!this.isLearner) return null;
+    return this.hasOldClients ? LEARNER_UNAVAILABLE : Errors.NotSupportedForLearner;
+  }
+
+  /** See `Members.hasOldClients`. */
+  get hasOldClients(): boolean {
+    return this.#state.members.hasOldClients;
   }
 
   get term(): number {

@@ -11,16 +11,21 @@ export function encodeBase64(bytes: Uint8Array, start = 0, end: number = bytes.l
   return base64Slice.call(bytes, start, end);
 }
 
-/** Returns the decoded bytes, or undefined if `text` is not valid base64. */
-export function decodeBase64(text: string): Uint8Array | undefined {
+/**
+ * Returns the decoded bytes, or undefined if `text` is not valid base64.
+ *
+ * protojson expects padding if and only if the length, including line breaks, is a multiple of 4.
+ * It therefore rejects most output of encoders that wrap lines, such as Ruby's `encode64`, which
+ * etcd 3.5 accepts. `allowsWrapping` accepts it too.
+ */
+export function decodeBase64(text: string, allowsWrapping = false): Uint8Array | undefined {
   const isUrlSafe = text.includes("-") || text.includes("_");
   if (isUrlSafe && (text.includes("+") || text.includes("/"))) return undefined;
   // Reject non-ASCII characters, because Node would decode their low byte as if it were ASCII.
   if (Buffer.byteLength(text) !== text.length) return undefined;
   const hasLineBreaks = text.includes("\n") || text.includes("\r");
   let digitCount = text.length - (hasLineBreaks ? countLineBreaks(text) : 0);
-  // Go expects padding if and only if the input length, including line breaks, is a multiple of 4.
-  if (text.length % 4 === 0) {
+  if (text.length % 4 === 0 || (allowsWrapping && digitCount % 4 === 0)) {
     if (digitCount % 4 !== 0) return undefined;
     digitCount -= countPadding(text);
   }

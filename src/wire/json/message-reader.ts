@@ -41,6 +41,12 @@ import {
 const MAX_DEPTH = 1000;
 const MAX_TAG_BYTES = 5;
 
+/**
+ * The version of etcd whose JSON a client expects. As input, "3.5" accepts all that "3.7" does, and
+ * also `null` as an empty request, and padded base64 with any number of line breaks.
+ */
+export type JsonDialect = "3.5" | "3.7";
+
 /** Parser state for one open message. */
 interface Frame {
   readonly descriptor: MessageDescriptor;
@@ -65,6 +71,7 @@ interface Position {
 
 export class JsonMessageReader implements JsonEvents {
   readonly #root: MessageDescriptor;
+  readonly #dialect: JsonDialect;
   readonly #scanner = new JsonScanner(this);
   readonly #output = new NestedOutput();
   readonly #frames: Frame[] = [];
@@ -76,8 +83,9 @@ export class JsonMessageReader implements JsonEvents {
   #name = "";
   #namePosition: Position = { line: 1, column: 1 };
 
-  constructor(descriptor: MessageDescriptor) {
+  constructor(descriptor: MessageDescriptor, dialect: JsonDialect = "3.7") {
     this.#root = descriptor;
+    this.#dialect = dialect;
   }
 
   /** True when a top-level JSON value is complete, so that `takeMessage` can be called. */
@@ -160,9 +168,11 @@ export class JsonMessageReader implements JsonEvents {
     const isString = token.bytes[token.start] === QUOTE;
     const text = isString ? this.#decodeString(token) : undefined;
     if (this.#error !== undefined) return;
-    if (frame === undefined || field === undefined) this.#failToken(token, rawText(token));
-    else if (frame.isInList) this.#onElement(token, field, text);
-    else if (token.bytes[token.start] === NULL_FIRST_BYTE && !isString) return;
+    const isNull = token.bytes[token.start] === NULL_FIRST_BYTE;
+    if (frame === undefined || field === undefined) {
+      if (!isNull || this.#dialect === "3.7") this.#failToken(token, rawText(token));
+    } else if (frame.isInList) this.#onElement(token, field, text);
+    else if (isNull) return;
     else if (this.#claimOneof(frame, field)) {
       if (field.repeated) this.#failToken(token, rawText(token));
       else this.#onElement(token, field, text);
@@ -274,7 +284,7 @@ export class JsonMessageReader implements JsonEvents {
     const before = output.length;
     if (frame.packed === undefined)
       this.#writeTag(field, /* wireType */ isLengthDelimited(field) ? 2 : 0);
-    const written = writeScalar(output, field, text, token);
+    const written = writeScalar(output, field, text, token, this.#dialect);
     if (written === "invalid") {
       this.#failValue(token, field, rawText(token));
       return;
@@ -367,6 +377,7 @@ function writeScalar(
   field: FieldDescriptor,
   text: string | undefined,
   token: Token,
+  dialect: JsonDialect,
 ): WriteResult {
   switch (field.type) {
     case "bool": {
@@ -377,7 +388,7 @@ function writeScalar(
     case "string":
       return text === undefined ? "invalid" : writeText(output, text);
     case "bytes": {
-      const bytes = text === undefined ? undefined : decodeBase64(text);
+      const bytes = text === undefined ? undefined : decodeBase64(text, dialect === "3.5");
       return bytes === undefined ? "invalid" : writeBytes(output, bytes);
     }
     case "enum": {
