@@ -155,6 +155,11 @@ const JOBS: readonly Job[] = [
     needs: { pg_ctlcluster: "postgresql" },
   },
   {
+    name: "patroni-versions",
+    command: `${E2E} patroni-versions`,
+    needs: { pg_ctlcluster: "postgresql" },
+  },
+  {
     name: "proxies",
     command: `${E2E} proxies`,
     needs: { curl: "curl", haproxy: "haproxy", javac: "default-jdk-headless", nginx: "nginx" },

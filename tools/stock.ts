@@ -30,6 +30,7 @@ type StockSet =
   | "3.5.1"
   | "h2spec"
   | "clients"
+  | "old-watcher"
   | "parity-clients"
   | "benchmark"
   | "control-plane"
@@ -66,6 +67,10 @@ const SETS: Readonly<Record<StockSet, SetDefinition>> = {
   "3.5.1": { folder: "stock/v351", packages: { etcd: "go.etcd.io/etcd/server/v3" } },
   h2spec: { folder: "h2spec", packages: { h2spec: "github.com/summerwind/h2spec/cmd/h2spec" } },
   clients: { folder: "go", packages: { go: "quorate/test/compat/go" } },
+  "old-watcher": {
+    folder: "stock/v351/watcher",
+    packages: { watcher: "quorate.test/stock-v351/watcher" },
+  },
   "parity-clients": {
     folder: "parity-clients",
     packages: { clients: "quorate/test/compat/parity-clients" },

@@ -26,12 +26,15 @@ interface PostgresOptions {
   readonly etcd3: object;
   /** Overrides Patroni's defaults for the cluster-wide settings. */
   readonly dcs?: object;
+  /** Gives the servers their own Patroni scope, and with `index`, their own ports. */
+  readonly scope?: { readonly name: string; readonly index: number };
   /** The server's address, and an nsenter command that enters its namespace. Default: loopback. */
   readonly host?: { readonly address: string; readonly nsenter: readonly string[] };
 }
 
-const PATRONI = "patroni[etcd3,psycopg2-binary]==4.1.5";
+export const NEWEST_PATRONI = "4.1.6";
 const FIRST_PORT = 15400;
+const PORTS_PER_SCOPE = 10;
 const LOG_TAIL_CHARACTERS = 3000;
 export const PASSWORD = "secret";
 
@@ -49,8 +52,8 @@ export class Postgres {
     this.name = `pg${number}`;
     this.address = options.host?.address ?? "127.0.0.1";
     this.#options = options;
-    this.sqlPort = FIRST_PORT + 2 * number;
-    this.#restPort = FIRST_PORT + 2 * number + 1;
+    this.sqlPort = FIRST_PORT + PORTS_PER_SCOPE * (options.scope?.index ?? 0) + 2 * number;
+    this.#restPort = this.sqlPort + 1;
     this.#directory = join(options.parent, this.name);
     mkdirSync(this.#directory, { mode: 0o700 });
     chownSync(this.#directory, this.#user.uid, this.#user.gid);
@@ -165,6 +168,7 @@ export class Postgres {
     const documented = parse(guideCode("patroni", "Configure Patroni", "yaml"));
     return JSON.stringify({
       ...documented,
+      scope: this.#options.scope?.name ?? documented.scope,
       name: this.name,
       restapi: { listen: restAddress, connect_address: restAddress },
       etcd3: { ...documented.etcd3, ...this.#options.etcd3 },
@@ -199,14 +203,23 @@ function databaseUser(): { readonly uid: number; readonly gid: number } {
 }
 
 /** Returns the directory of `patroni`, after installing it in `directory` if necessary. */
-export function patroniBin(directory: string): string {
+export function patroniBin(directory: string, version: string = NEWEST_PATRONI): string {
+  const isNewest = version === NEWEST_PATRONI;
   const given = process.env["PATRONI_BIN"];
-  if (given !== undefined) return given;
-  const venv = join(directory, "venv");
+  if (given !== undefined && isNewest) return given;
+  const venv = join(directory, `venv-${version}`);
   // Use the system's Python, because the database user may not be able to read one in a home
   // directory.
   execFileSync("/usr/bin/python3", ["-m", "venv", venv]);
-  const pip = spawnSync(join(venv, "bin", "pip"), ["install", "-q", PATRONI], { stdio: "inherit" });
+  // The older releases predate urllib3 2.
+  const packages = [
+    `patroni[etcd3]==${version}`,
+    "psycopg2-binary",
+    isNewest ? "urllib3" : "urllib3<2",
+  ];
+  const pip = spawnSync(join(venv, "bin", "pip"), ["install", "-q", ...packages], {
+    stdio: "inherit",
+  });
   if (pip.status !== 0) throw new Error("Patroni cannot be installed");
   return join(venv, "bin");
 }
