@@ -146,7 +146,7 @@ async function loseQuorum(cluster: ProcessCluster, program: string): Promise<voi
   await Promise.all(cluster.members.map(untilHealthy));
 }
 
-/** Runs the scenario on a cluster whose members change to `program`, and returns what went wrong. */
+/** Runs the scenario with members that change to `program`, and returns what went wrong. */
 async function run(directory: string, bins: readonly string[], program: string): Promise<string[]> {
   const isOurs = program === OUR_ETCD;
   mkdirSync(directory);

@@ -220,8 +220,8 @@ export class Authentication implements AuthStoreListener {
    */
   checkRenewal(call: CallCredentials, lease: bigint): Authorization {
     const { leases, members, permissions } = this.#deps.state;
-    // etcd 3.4 and early 3.5 never check a renewal, so their clients do not replace an expired token
-    // for one. Patroni 3.0 would demote its primary instead.
+    // etcd 3.4 and early 3.5 never check a renewal, so their clients do not replace an expired
+    // token for one. Patroni 3.0 would demote its primary instead.
     if (!this.isEnabled || members.hasOldClients) return null;
     const authInfo = this.identify(call);
     if (authInfo instanceof RpcError) return authInfo;

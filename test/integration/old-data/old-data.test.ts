@@ -41,6 +41,9 @@ test("a member starts on the data directory of a killed etcd 3.5", async (t) => 
     assert.equal(header!.revision, LAST_REVISION + start);
     // The data stays at version 3.5, which has no storage version.
     assert.equal((await client.maintenance.status()).storageVersion, "");
+    // The gateway keeps the errors of 3.5, too.
+    const response = await fetch(new URL("/v3/kv/put", etcd.endpoints[0]), { method: "POST" });
+    assert.match(await response.text(), /^\{"error":"etcdserver: key is not provided"/);
   }
 });
 
