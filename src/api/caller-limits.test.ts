@@ -50,7 +50,7 @@ class Harness {
       rateLimiter: this.limiter,
       clients: new ClientTable(),
       time: { nowMs: 0 },
-      availability: { hasLeader: true },
+      availability: { hasLeader: true, learnerRejection: null },
       auth: AUTH,
     } as never);
     const guard = new Guard({ admission } as never);
