@@ -104,9 +104,9 @@ function clusterFlags({ address }: Host): Record<string, string> {
 /** Installs stock binaries under a unit whose settings are all flags. */
 async function installTarball(host: Host, version: "3.4" | "3.5.1"): Promise<void> {
   const { folder } = host.machine;
-  for (const name of ["etcd", "etcdctl"]) {
-    cpSync(join(dirname(etcdBinary(version)), name), join(folder, "usr/local/bin", name));
-  }
+  cpSync(etcdBinary(version), join(folder, "usr/local/bin/etcd"));
+  // Only the way back to 3.4 uses the old etcdctl.
+  cpSync(join(dirname(etcdBinary("3.4")), "etcdctl"), join(folder, "usr/local/bin/etcdctl"));
   const settings = { name: host.name, "data-dir": "/var/lib/etcd/default", ...clusterFlags(host) };
   const flags = Object.entries(settings).map(([name, value]) => `--${name} ${value}`);
   const unit = `[Service]

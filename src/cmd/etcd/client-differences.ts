@@ -1,6 +1,6 @@
-// What clients of etcd 3.4 and 3.5 can notice after a migration. No member can tell whether one of
-// its clients depends on these differences, so `etcd validate --migration` lists them as warnings.
-// test/compat/differential/old-clients.test.ts finds them.
+// What clients and scripts of etcd 3.4 and 3.5 can notice after a migration. No member can tell
+// whether one of its clients depends on these differences, so `etcd validate --migration` lists
+// them as warnings. test/compat/differential/old-clients.test.ts finds them.
 
 import { compareMajorMinor } from "../../state/members.ts";
 
@@ -17,6 +17,10 @@ export function clientDifferences({ versions, hasGateway, hasUsers }: ClusterFac
     versions.some((version) => compareMajorMinor(version, release) < 0);
   if (!isBefore("3.6")) return [];
   const differences = [
+    'scripts that parse "etcdctl endpoint status" must read IS LEADER from column 9 instead of 5, ' +
+      'or use "-w json". "endpoint hashkv" and "snapshot status" have one more column, ' +
+      '"snapshot save" prints one more line, and ETCDCTL_API=2 has no effect',
+    "dashboards and alerts that use go_* metrics get no data",
     "clients can no longer watch from a negative revision, request progress on a stream without " +
       "watchers, or send an undefined sort order",
     hasGateway &&
