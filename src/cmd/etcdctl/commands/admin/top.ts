@@ -322,7 +322,8 @@ To slow down a client, see "etcdctl throttle --help".`,
         });
         const isSingleSample = remaining === 1 && !interval.changed;
         const durationMs = isSingleSample ? SINGLE_ETCD_SAMPLE_MS : interval.value / 1e6;
-        if (isSingleSample && isTerminal) console.err(`Watching the writes for ${durationMs / 1000} s...\n`);
+        if (isSingleSample && isTerminal)
+          console.err(`Watching the writes for ${durationMs / 1000} s...\n`);
         while (remaining > 0) {
           const watched = await watchWrites(session, endpoints, { prefix, durationMs });
           show(frameView(countsOf(watched.before), countsOf(watched.after), watched.keys));
