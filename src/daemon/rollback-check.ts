@@ -60,7 +60,7 @@ export function checkRollback(
   }
   const procedure = needsFullStop(version)
     ? `etcd ${version} cannot use this data directory, so restore ALL members from a snapshot.`
-    : "Replace one member at a time.";
+    : "You can replace this member.";
   return `READY to go back. ${procedure} See docs/guides/migration.md.`;
 }
 

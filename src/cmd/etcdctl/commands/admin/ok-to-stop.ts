@@ -80,7 +80,13 @@ async function check(
   const list = await Promise.any(lists).catch(({ errors }: AggregateError) => errorText(errors[0]));
   if (typeof list === "string") return { verdict: "no", reason: `failed to list members: ${list}` };
   const target = memberNamed(list.members, nameOrId);
-  if (allowsSingle && list.members.length === 1) {
+  if (list.members.length === 1) {
+    if (!allowsSingle) {
+      return {
+        verdict: "never",
+        reason: "it is the only member; --allow-single accepts the outage",
+      };
+    }
     // Without its files, the only member would come back empty.
     const reports = endpoints.map((url) =>
       EndpointClient.once(session, url, (admin) => membersSeenBy(session, admin)),
