@@ -84,10 +84,11 @@ const writtenKeys: string[] = [];
 async function prepareAndRunIsolated(): Promise<never> {
   const directory = mkdtempSync(join(tmpdir(), "quorate-deploy-"));
   console.log(`working in ${directory}`);
-  const release = join(releaseDirectory(), `quorate-v${PRODUCT_VERSION}`);
+  const artifacts = releaseDirectory();
+  const release = join(artifacts, `quorate-v${PRODUCT_VERSION}`);
   cpSync(`${release}-oci.tar`, join(directory, "image.tar"));
-  const portable = readdirSync(releaseDirectory()).find((file) => file.includes("-portable-"))!;
-  cpSync(join(releaseDirectory(), portable), join(directory, portable));
+  const portable = readdirSync(artifacts).find((file) => file.includes("-portable-"))!;
+  cpSync(join(artifacts, portable), join(directory, portable));
   cpSync(join(findRoot(), "deploy/compose.yaml"), join(directory, "deploy/compose.yaml"));
   run("tar", ["xf", `${release}-chart.tgz`, "--transform=s|^quorate|deploy/chart|"], {
     cwd: directory,
