@@ -190,7 +190,7 @@ async function failOver(run: Run, deployment: Deployment, writers: Writers): Pro
 
   const faultMs = performance.now();
   powerOff(HOST_NAMES);
-  await deployment.hosts.run("n4", recovery);
+  await deployment.hosts.paste("n4", recovery);
   const recoveredMs = performance.now();
   await untilSteady(keys, rows);
   reportOutage("store outage", keys, faultMs);
@@ -214,7 +214,7 @@ async function failBack(run: Run, deployment: Deployment, writers: Writers): Pro
   const runbook = readDocument("runbooks", "quorum-loss");
   const [, rebuild] = /### Rebuild the other members.*?```sh\n(.*?)```/s.exec(runbook)!;
   for (const host of HOST_NAMES) {
-    await hosts.run(host, `export ETCDCTL_ENDPOINTS=${hosts.endpoint("n4")}\n${rebuild}`);
+    await hosts.paste(host, `export ETCDCTL_ENDPOINTS=${hosts.endpoint("n4")}\n${rebuild}`);
   }
   await hosts.runGuideSection("sites", "Fail back");
   await hosts.runGuideSection("sites", "Add the standby");

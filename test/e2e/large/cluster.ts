@@ -44,7 +44,7 @@ export class LargeCluster {
     // Backups are expensive, so only the steps that need them enable them.
     await hosts.runGuideSection("cluster", "Configuration", {
       "ETCD_BACKUP_DIR=/var/backups/etcd\n": "",
-      "systemctl enable --now --no-block etcd": "",
+      "systemctl enable --now --no-block etcd": "true",
     });
     await hosts.run(
       "n1",

@@ -171,8 +171,21 @@ export class Hosts {
   }
 
   /** Runs commands on a host and returns their output. @throws Error if one of them fails */
-  async run(host: HostName, commands: string): Promise<string> {
-    const { code, output } = await this.tryRun(host, `set -eo pipefail\n${commands}`);
+  run(host: HostName, commands: string): Promise<string> {
+    return this.#runChecked(host, `set -eo pipefail\n${commands}`);
+  }
+
+  /**
+   * Runs a code block as an operator's shell does, which has neither `set -e` nor `pipefail` and
+   * continues after an error. Returns the output.
+   * @throws Error at the end of the block, if one of its commands has failed
+   */
+  paste(host: HostName, block: string): Promise<string> {
+    return this.#runChecked(host, `trap 'failed=1' ERR\n${block}\nexit $(($? || failed))`);
+  }
+
+  async #runChecked(host: HostName, commands: string): Promise<string> {
+    const { code, output } = await this.tryRun(host, commands);
     if (code !== 0) throw new Error(`exit code ${code} on ${host} of\n${commands}\n${output}`);
     return output;
   }
@@ -211,7 +224,7 @@ export class Hosts {
 
   /** Runs all shell code blocks of a guide in docs/guides and returns their output. */
   runGuide(name: string): Promise<string> {
-    return this.#runBlocks(readDocument("guides", name), (host, block) => this.run(host, block));
+    return this.#runBlocks(readDocument("guides", name), (host, block) => this.paste(host, block));
   }
 
   /** Runs one section of a guide, after replacing the keys of `placeholders` with their values. */
@@ -225,7 +238,7 @@ export class Hosts {
       assert.ok(text.includes(placeholder), `"${heading}" does not contain ${placeholder}`);
       text = text.replaceAll(placeholder, value);
     }
-    return this.#runBlocks(text, (host, block) => this.run(host, block));
+    return this.#runBlocks(text, (host, block) => this.paste(host, block));
   }
 
   /** Runs the named sections of a runbook, by default "Mitigation", and returns their output. */
@@ -233,7 +246,7 @@ export class Hosts {
     const sections = (headings.length > 0 ? headings : ["Mitigation"]).map((heading) =>
       sectionOf(name, heading),
     );
-    return this.#runBlocks(sections.join("\n"), (host, block) => this.run(host, block));
+    return this.#runBlocks(sections.join("\n"), (host, block) => this.paste(host, block));
   }
 
   /**

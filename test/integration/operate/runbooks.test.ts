@@ -3,10 +3,11 @@
 
 import assert from "node:assert/strict";
 import { execFileSync, spawnSync } from "node:child_process";
+import { existsSync } from "node:fs";
 import { test } from "node:test";
 import { readRunbookFiles } from "../../../src/io/runbooks.ts";
 import { programPath } from "../../support/programs.ts";
-import { hostsFor, readDocument } from "./hosts.ts";
+import { HOST_NAMES, hostsFor, readDocument } from "./hosts.ts";
 
 const RUNBOOKS = Object.keys(readRunbookFiles()).filter((name) => name !== "README");
 const LOSE_DISK = "systemctl kill etcd; rm -rf /var/lib/etcd/default";
@@ -98,6 +99,32 @@ test("database-space, runaway-client and backup-failed", async (t) => {
   assert.match(await hosts.run("n1", "etcdctl role get shop"), /Read:\n.*shop.*\nKV Write:\n$/);
   await hosts.run("n1", "etcdctl put limited 1");
   assert.match(await hosts.runRunbook("backup-failed"), /REVISION/);
+});
+
+test("if the member cannot be stopped, its data stays in place", async (t) => {
+  const hosts = hostsFor(t, { programs: { systemctl: "/bin/false" } });
+  const database = "/var/lib/etcd/default/member/snap/db";
+  for (const host of HOST_NAMES) await hosts.run(host, `install -D /dev/null ${database}`);
+  for (const follow of [
+    () => hosts.runRunbook("member-down", "Replace the member"),
+    () => hosts.runRunbook("quorum-loss", "Fence the other members"),
+    () => hosts.runRunbook("restore", "Stop all members"),
+    () => hosts.runGuideSection("sites", "Fence the main site"),
+  ]) {
+    await assert.rejects(follow(), /systemctl (stop|disable)/);
+    for (const host of HOST_NAMES) assert.ok(existsSync(hosts.path(host, database)), `${follow}`);
+  }
+});
+
+test("on kubeadm, a failed recovery leaves the member stopped, and can be repeated", async (t) => {
+  const hosts = hostsFor(t, { deployment: "kubeadm" });
+  const manifest = "/etc/kubernetes/manifests/etcd.yaml";
+  await hosts.run("n1", `install -D /dev/null ${manifest}`);
+  for (let attempt = 0; attempt < 2; attempt++) {
+    // The data directory is empty, so there is nothing to recover.
+    await assert.rejects(hosts.runRunbook("quorum-loss", "Recover the survivor"), /^Error: .*lib/m);
+    assert.ok(!existsSync(hosts.path("n1", manifest)));
+  }
 });
 
 test("every runbook is listed, has the four sections, and is valid bash", () => {

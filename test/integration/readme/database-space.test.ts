@@ -54,7 +54,7 @@ function assertShrunk(run: (script: string) => string): void {
  * finish while etcdctl starts, and the tests would pass even if `defrag` did not wait for it.
  */
 const SLOW_COMPACTION = ["--compaction-batch-limit=1", "--compaction-sleep-interval=500ms"];
-const RECOVER_AND_PUT = `${recover}bin/etcdctl put /demo/other again`;
+const RECOVER_AND_PUT = `${recover!.trim()} && bin/etcdctl put /demo/other again`;
 
 test("without auto-maintenance, writes fail until etcd's recovery procedure has run", async (t) => {
   const run = await startMember(t, "--auto-maintenance=off", ...SLOW_COMPACTION);
