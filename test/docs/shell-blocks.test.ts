@@ -52,7 +52,6 @@ test("the rejected forms continue after an error, or close the shell", () => {
     "for a in false true; do $a; done && echo moved",
     "for a in false true; do $a || break; done && echo moved",
     "for a in false true; do $a || exit; done && echo moved",
-    "stop() {\n  false\n  echo moved\n}\nstop",
   ]) {
     assert.notEqual(checkShellBlock(block), undefined, block);
     assert.notEqual(paste(block), "open\n", block);

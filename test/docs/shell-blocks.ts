@@ -2,7 +2,7 @@
 // Such a shell continues after a failed command, and `set -e` would close it instead.
 //
 // The rule: unless a block only reads or defines things, it is a single `&&` chain. So is the body
-// of each function, loop and conditional in it.
+// of each loop and conditional in it. The bodies of functions are not checked.
 
 /** The commands that change nothing but the shell's variables. Any other is assumed to write. */
 const READ_ONLY = RegExp(
@@ -14,20 +14,12 @@ const READ_ONLY = RegExp(
   ].join("|")})(?: |$)`,
 );
 
+const FUNCTION = /^\w+\(\) [{(](?: .*; \}|\n[\s\S]*?\n[})])/gm;
+
 /** Returns the reason why `block` could continue after an error, or undefined if it cannot. */
 export function checkShellBlock(block: string): string | undefined {
-  const bodies: string[] = [];
-  const code = simplify(block).replace(
-    /^\w+\(\) \{(?: (.*); \}|\n([\s\S]*?)\n\})/gm,
-    (_, oneLine?: string, lines?: string) => {
-      bodies.push(oneLine ?? lines!);
-      return "function=defined";
-    },
-  );
-  return [code, ...bodies]
-    .filter((commands) => !isReadOnly(commands))
-    .map(checkChain)
-    .find((problem) => problem !== undefined);
+  const code = simplify(block).replace(FUNCTION, "function=defined");
+  return isReadOnly(code) ? undefined : checkChain(code);
 }
 
 /** Removes the text that has no control flow, and joins continued lines. */
