@@ -987,7 +987,7 @@ class MaintenanceSection {
     "scrub-interval",
     duration,
     HOUR_NS,
-    "Interval between background scans for database corruption; 0 disables them and, after a restart, automatic rebuilds.",
+    "Interval between background scans for database corruption; 0 disables them.",
   );
   readonly consistencyCheckMs: MemberFlag<number> = flag(
     "consistency-check-interval",
@@ -999,7 +999,7 @@ class MaintenanceSection {
     "auto-repair",
     bool,
     true,
-    "Replace a corrupted or diverged database with a peer's or an exact rebuild, and let " +
+    "Replace a corrupted or diverged database with a peer's, and let " +
       "--auto-join replace a damaged member. If false, a corrupted member exits and a diverged member keeps serving.",
   );
   readonly backup: BackupFlags = new BackupFlags();

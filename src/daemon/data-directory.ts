@@ -9,8 +9,7 @@ import type { EtcdConfig } from "../config/flags.ts";
 import type { Disk } from "../io/io.ts";
 import type { PeerTls } from "../net/peer/peer-tls.ts";
 import { EVICTED_NAME } from "../server/auto-join/evicted-data.ts";
-import { OLD_DATA_NAME } from "../server/recovery/old-data.ts";
-import { localRecordsOf } from "../storage/data-dir.ts";
+import { localRecordsOf, OLD_DATA_NAME } from "../storage/data-dir.ts";
 import { Records } from "../storage/local-record-table.ts";
 import type { ProcessLogger } from "./telemetry/logger.ts";
 

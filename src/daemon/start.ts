@@ -161,12 +161,6 @@ export class RunningMember {
       log,
       options: { ...memberOptions(loaded, prepared), memoryBytes: processMemory.read().limitBytes },
       backupStore: this.#backupStore,
-      openBackups:
-        backup &&
-        (async () => {
-          const { openDestination } = await import("./backup/destination.ts");
-          return openDestination({ location: backup.directory });
-        }),
       listDirectory: (path, done) =>
         readdir(path, (error, names) => done(error?.code === "ENOENT" ? [] : (error ?? names))),
       hasher: (hasher ??= new BcryptHasher(loadNativeBcrypt.bind(null, config.dataDir))),

@@ -12,11 +12,9 @@
 // files, which are unreadable `.snap` files that were renamed.
 
 import { dirname } from "node:path/posix";
-import { CorruptionError } from "../base/corruption-error.ts";
 import type { Steps } from "../base/job.ts";
 import type { Logger } from "../base/log.ts";
 import type { Disk, Done } from "../io/io.ts";
-import { Records } from "./local-record-table.ts";
 import { LocalRecords } from "./local-records.ts";
 import {
   findBrokenSnapshots,
@@ -27,8 +25,11 @@ import {
   writeSnapshot,
 } from "./snapshot/snapshots.ts";
 import type { V2Membership } from "./snapshot/v2-store.ts";
-import { checkUnlocked, type Store } from "./store.ts";
+import { checkUnlocked } from "./store.ts";
 import { hasWal } from "./wal/segment.ts";
+
+/** Matches the name of the copy that `etcdutl recover` leaves in the data directory. */
+export const OLD_DATA_NAME: RegExp = /^member\.before-recovery-\d+-\d+$/;
 
 export interface DataDirOptions {
   readonly dataDir: string;
@@ -163,22 +164,17 @@ export class DataDir {
   }
 
   /**
-   * Replaces the database, which must be closed, with the database received for `index`.
+   * Replaces the database, which must be closed, with the database received for `index`. This
+   * ends a quarantine.
    * @returns false if there is no received database for that index
    */
   useReceivedDatabase(index: number): boolean {
     const path = this.receivedDatabasePath(index);
     if (!this.#disk.exists(path)) return false;
-    this.useDatabase(path);
-    return true;
-  }
-
-  /** Durably makes a file in the snap directory the database, which ends a quarantine. */
-  useDatabase(path: string): void {
-    // The records are kept until now, because a rebuild uses them to find the last backup.
     if (this.isQuarantined) this.records.reset("database");
     this.#disk.rename(path, this.databasePath);
     this.#disk.syncDirectory(this.snapDirectory);
+    return true;
   }
 
   removeReceivedDbsBefore(index: number): void {
@@ -229,24 +225,5 @@ function probe(disk: Disk, directory: string, errorPrefix: string): void {
   } catch (error) {
     const reason = (error as Error).message;
     throw new Error(`${errorPrefix}: ${reason}`, { cause: error });
-  }
-}
-
-/**
- * Must precede any change to a stopped member's WAL or database, because a change can erase the
- * signs of lost writes. Those matter if the database turns out to be damaged, so no rebuild is
- * exact until a scrub has passed. On a full disk, this verifies the database instead.
- *
- * @throws CorruptionError
- */
-export function recordDoubtfulEnd(
-  records: LocalRecords,
-  database: Pick<Store, "checkIntegrity">,
-): void {
-  try {
-    records.write(Records.doubtfulEnd, true);
-  } catch {
-    const [problem] = database.checkIntegrity();
-    if (problem !== undefined) throw new CorruptionError(problem);
   }
 }

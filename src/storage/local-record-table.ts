@@ -102,11 +102,9 @@ export const Records: {
   readonly restored: LocalRecord<StoredRestore>;
   readonly incarnation: LocalRecord<StoredAdmissions>;
   readonly provenance: LocalRecord<StoredProvenance>;
-  readonly doubtfulEnd: LocalRecord<true>;
   readonly lostEntries: LocalRecord<number>;
   readonly timeline: LocalRecord<string>;
   readonly lastBackup: LocalRecord<string>;
-  readonly destination: LocalRecord<string>;
 } = {
   join: {
     fileName: "quorate-join",
@@ -195,13 +193,6 @@ export const Records: {
         "the member sends no snapshots and takes no backups until its peers have confirmed its data",
     },
   },
-  doubtfulEnd: {
-    fileName: "quorate-doubtful-end",
-    version: 1,
-    description: "No scrub has passed since startup",
-    belongsTo: "directory",
-    ifCorrupted: { action: "assume", value: true, effect: "no rebuild is exact" },
-  },
   lostEntries: {
     fileName: "quorate-lost-entries",
     version: 1,
@@ -229,13 +220,6 @@ export const Records: {
     description: "[The last backup that was taken from this database](backup.md)",
     belongsTo: "database",
     ifCorrupted: { action: "discard", effect: "the member takes a new full backup" },
-  },
-  destination: {
-    fileName: "quorate-destination",
-    version: 1,
-    description: "`--backup-dir`, for recovery",
-    belongsTo: "directory",
-    ifCorrupted: { action: "discard", effect: "startup rewrites it" },
   },
 };
 

@@ -37,8 +37,6 @@ interface Stamp {
   readonly clusterId: bigint;
   readonly memberId: bigint;
   readonly index: number;
-  /** `Backend.requestId` as of `index`. */
-  readonly requestId?: number | undefined;
 }
 
 /** The log in the data directory. */
@@ -49,7 +47,6 @@ interface AttachedLog {
   readonly lastIndex: number;
   /** Returns the index of an entry that is committed and durable, such as the applied index. */
   readonly durableIndex: () => number;
-  readonly requestId?: () => number;
 }
 
 type RecordFile<Value> =
@@ -196,8 +193,8 @@ export class LocalRecords {
       "a record was written before the log was opened",
       fileName,
     );
-    const { clusterId, memberId, durableIndex, requestId } = this.#attached;
-    return { clusterId, memberId, index: durableIndex(), requestId: requestId?.() };
+    const { clusterId, memberId, durableIndex } = this.#attached;
+    return { clusterId, memberId, index: durableIndex() };
   }
 }
 

@@ -5,13 +5,12 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { readFileSync, renameSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
+import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { test } from "node:test";
 import { compareSync } from "bcryptjs";
 import { latin1 } from "../../src/base/latin1.ts";
 import { silentLogger } from "../../src/base/log.ts";
 import { UnusableDataError } from "../../src/base/unusable-data-error.ts";
-import { openBackups } from "../../src/cmd/etcdutl/recover.ts";
 import { reportText } from "../../src/cmd/etcdutl/recovery-report.ts";
 import { runEtcdutl } from "../../src/cmd/etcdutl/root.ts";
 import type { Disk, File } from "../../src/io/io.ts";
@@ -19,12 +18,12 @@ import { MemoryDisk } from "../../src/io/memory-disk.ts";
 import { NodeClock } from "../../src/io/node-clock.ts";
 import { NodeDisk } from "../../src/io/node-disk.ts";
 import { attempt, runInSlices, toPromise } from "../../src/io/task.ts";
+import { Recovery, type RecoveryOptions } from "../../src/recovery/recovery.ts";
+import { hasLosses, type RecoveryReport } from "../../src/recovery/report.ts";
 import { boot } from "../../src/server/bootstrap/boot.ts";
 import { DRY_RUN_OPTIONS } from "../../src/server/bootstrap/dry-run.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
 import { repairAtStartup } from "../../src/server/recovery/at-startup.ts";
-import { Recovery, type RecoveryOptions } from "../../src/server/recovery/offline.ts";
-import type { RecoveryReport } from "../../src/server/recovery/report.ts";
 import { FileRecords } from "../../src/state/mvcc/file-records.ts";
 import { openDatabase } from "../../src/storage/backup/backup.ts";
 import type { DataDirOptions } from "../../src/storage/data-dir.ts";
@@ -136,17 +135,12 @@ const FAULTS: Record<string, (image: Image, past: Past, random: SimRandom) => nu
   },
 };
 
-/** Returns "started", "repaired", or the error with which a member would exit. */
-async function startUp(
-  disk: Disk,
-  directories: DataDirOptions,
-  { backupDir }: Past,
-): Promise<string> {
+/** Returns "started", "reset WAL", or the error with which a member would exit. */
+async function startUp(disk: Disk, directories: DataDirOptions): Promise<string> {
   const deps = {
     io: { disk, clock, random: new SimRandom(1), network: undefined as never },
     log: silentLogger,
     options: { ...DRY_RUN_OPTIONS, ...directories } as MemberOptions,
-    openBackups: () => openBackups(backupDir),
     onFatal: assert.fail,
   };
   const booted = await toPromise(attempt(runInSlices(clock, boot(deps))));
@@ -157,13 +151,13 @@ async function startUp(
   }
   assert.ok(booted instanceof UnusableDataError, booted);
   const result = await toPromise(attempt(repairAtStartup(deps, booted)));
-  if (!(result instanceof Error)) return "repaired";
+  if (!(result instanceof Error)) return "reset WAL";
   assert.ok(result instanceof UnusableDataError, result);
   return result.remedy!;
 }
 
 async function trial(past: Past, random: SimRandom, trace: string[]): Promise<string> {
-  const { images, backupDir } = past;
+  const { images } = past;
   const truth = contentsOf(fileOf(images.at(-1)!.get(DB)!));
   const image = new Map([...images.at(-1)!].map(([name, bytes]) => [name, Buffer.from(bytes)]));
   const fault = random.pick([...Object.keys(FAULTS), "page zeroed", "page zeroed"]);
@@ -172,12 +166,9 @@ async function trial(past: Past, random: SimRandom, trace: string[]): Promise<st
   const hasHole = segment !== undefined && random.oneIn(4);
   if (hasHole)
     segment[Math.max(0, segment.indexOf("><", random.below(segment.lastIndexOf("><") + 2)))]! ^= 1;
-  const backups = random.pick(["current", "current", "old", "foreign", "unreachable"]);
-  rmSync(backupDir, { force: true });
-  symlinkSync(`${backupDir}.${backups}`, backupDir);
   const snapshotNumber = random.below(6);
   const directories = { dataDir: "/d", walDir: random.pick([undefined, "/wal"]) };
-  trace.push(`${fault}, hole: ${hasHole}, ${backups} backups, snapshot ${snapshotNumber}`);
+  trace.push(`${fault}, hole: ${hasHole}, snapshot ${snapshotNumber}`);
   const newDisk = (): Disk => {
     const disk = new MemoryDisk();
     writeImage(disk, "/d", image);
@@ -193,16 +184,16 @@ async function trial(past: Past, random: SimRandom, trace: string[]): Promise<st
     clock,
     console,
   });
-  const startup = await startUp(disk, directories, past);
+  const startup = await startUp(disk, directories);
   trace.push(startup, `${console.output}${console.errors}`);
   if (startup === "started") {
     // Startup's cheap checks cannot tell this from a crash, and the scrub finds a bad page later.
     const isUndetectable =
       fault === "half of a restore" ? past.firstOwn > 0 : /copied|^page/.test(fault);
     assert.ok(isUndetectable, "startup has noticed nothing");
-  } else if (startup === "repaired") {
-    assert.doesNotMatch(fault, /copied|restore/, "an operator's file was replaced");
-    assert.deepEqual(read(disk).state, truth.state, "a wrong automatic rebuild");
+  } else if (startup === "reset WAL") {
+    // A database from before a restore can be ahead of the WAL. etcd starts on it too.
+    assert.equal(fault, "backup copied in");
   } else assert.ok(console.output.includes(startup), "doctor gives another next step");
 
   disk = newDisk();
@@ -213,7 +204,7 @@ async function trial(past: Past, random: SimRandom, trace: string[]): Promise<st
     snapshot: snapshot && fileOf(snapshot),
   };
   for (;;) {
-    const recovery = new Recovery({ disk, clock, random, openBackups }, options);
+    const recovery = new Recovery({ disk, clock, random }, options);
     const plan = await toPromise(attempt(recovery.plan()));
     if (!(plan instanceof Error)) await toPromise(recovery.run());
     recovery.close();
@@ -221,16 +212,14 @@ async function trial(past: Past, random: SimRandom, trace: string[]): Promise<st
       const { report } = plan;
       if (plan.isNeedless || plan.isRepeat) return "needless";
       trace.push(reportText(report, "", 10));
-      if (startup === "repaired" && !options.snapshot)
-        assert.equal(report.verdict, "exact", "the verdicts differ");
       check(report, read(disk), { truth, maxLostKeys, options });
-      return startup === "repaired" ? "automatic" : report.verdict;
+      return hasLosses(report) ? "losses found" : "no loss found";
     }
-    if (options.snapshot && /the snapshot/.test(plan.message))
+    if (options.snapshot && /^the snapshot/.test(plan.message))
       options = { ...options, snapshot: undefined };
     else if (/--disable-auth/.test(plan.message) && maxLostKeys > PAGE_KEYS)
       options = { ...options, disablesAuth: true };
-    else if (/different histories/.test(plan.message) && /copied|restore/.test(fault))
+    else if (/does not belong to the WAL/.test(plan.message) && /copied|restore/.test(fault))
       return "rejected";
     else throw plan;
   }
@@ -248,7 +237,6 @@ function check(
   }: { truth: Contents; maxLostKeys: number; options: RecoveryOptions },
 ): void {
   const { keys, access } = state;
-  if (report.verdict === "exact") assert.deepEqual(state, truth.state, "a wrong EXACT");
   assert.ok(
     access.isEnabled || !truth.state.access.isEnabled || options.disablesAuth,
     "silently open",
@@ -262,14 +250,13 @@ function check(
     !keys.has("denied") || report.keys.get("denied") === "unauthorized",
     "a denied put is not named",
   );
-  if (report.access.status === "confirmed")
+  if (report.accessProblem === undefined)
     assert.deepEqual(access, truth.state.access, "no warning about the users");
   const wrong = [...new Set([...keys.keys(), ...truth.state.keys.keys()])].filter(
     (key) => keys.get(key) !== truth.state.keys.get(key),
   );
   assert.ok(wrong.length <= maxLostKeys, `too little was recovered: ${wrong}`);
-  // No fault here loses the last moments.
-  if (report.loss === "last" || (report.loss === "none" && !/older etcd/.test(`${report.reasons}`)))
+  if (report.gaps.length === 0 && !/older etcd/.test(`${report.notes}`))
     assert.deepEqual(
       wrong.filter((key) => !report.keys.has(key)),
       [],
@@ -279,18 +266,19 @@ function check(
 }
 
 for (const version of VERSIONS) {
-  test(`like etcd ${version}, a member replays that version's complete WAL into a missing database`, async () => {
+  test(`only an operator replays the WAL of etcd ${version} into a missing database`, async () => {
     const [dataDir, ports] = [`${root}/missing-${version}`, await freePorts()];
-    const key = Buffer.from("key");
-    for (const [round, program] of [etcdBinary(version), etcdBinary(version), OUR_ETCD].entries()) {
-      rmSync(`${dataDir}/member/${DB}`, { force: true });
-      const member = await MemberProcess.start(program, dataDir, ports, FAST_FLAGS);
-      const { kv } = member.client;
-      const { header } = await kv
-        .txn({ success: [{ requestPut: { key } }] })
-        .finally(() => member.stop());
-      assert.equal(header!.revision, 2 + round);
-    }
+    const member = await MemberProcess.start(etcdBinary(version), dataDir, ports, FAST_FLAGS);
+    await member.client.kv.put({ key: Buffer.from("key") }).finally(() => member.stop());
+    rmSync(`${dataDir}/member/${DB}`);
+    const start = MemberProcess.start(OUR_ETCD, dataDir, ports, FAST_FLAGS);
+    await assert.rejects(
+      start.then((one) => one.stop()),
+      /etcdutl recover/,
+    );
+    const text = reportText((await planRecovery(dataDir)).report, "", 10);
+    assert.match(text, /^1 key can be recovered/);
+    assert.equal(text.includes("An older etcd first applied"), version !== "3.7");
   });
 }
 
@@ -354,37 +342,11 @@ for (const forcer of ["etcd", "Quorate"]) {
     await assert.rejects(MemberProcess.start(other, dataDir, ports, ["--force-new-cluster"]));
     const { others, report } = await planRecovery(dataDir);
     assert.equal(others.length, 1);
-    assert.notEqual(report.verdict, "exact");
+    assert.match(report.notes.join(), /The other members may have/);
   });
 }
 
-test("only the database can confirm that --max-learners rejected a learner", async () => {
-  const [dataDir, ports] = [`${root}/learners`, await freePorts()];
-  const member = await MemberProcess.start(OUR_ETCD, dataDir, ports, FAST_FLAGS);
-  const { cluster, kv } = member.client;
-  await kv.put({ key: Buffer.from("<key>") });
-  const add = (port: number) =>
-    cluster.memberAdd({ peerURLs: [`http://127.0.0.1:${port}`], isLearner: true });
-  const { member: learner } = await add(8);
-  await assert.rejects(add(9), { message: /too many learner/ });
-  await cluster.memberRemove({ id: learner!.id });
-  await member.stop();
-  const path = `${dataDir}/member/${DB}`;
-  const damaged = readFileSync(path, "latin1").replaceAll("<key>", "<kez>");
-  rmSync(path);
-  const start = MemberProcess.start(OUR_ETCD, dataDir, ports, FAST_FLAGS);
-  await assert.rejects(
-    start.then((one) => one.stop()),
-    /what --max-learners was/,
-  );
-  writeFileSync(path, damaged, "latin1");
-  assert.notEqual((await planRecovery(dataDir)).report.verdict, "exact");
-  const rebuilt = await MemberProcess.start(OUR_ETCD, dataDir, ports, FAST_FLAGS);
-  const { members } = await rebuilt.client.cluster.memberList({}).finally(() => rebuilt.stop());
-  assert.equal(members.length, 1);
-});
-
-test("a crashed survivor of etcd 3.5 with authentication is not sent to a backup", async () => {
+test("a crashed survivor of etcd 3.5 with authentication has no reported loss", async () => {
   const [dataDir, ports] = [`${root}/survivor`, await freePorts()];
   const flags = [...FAST_FLAGS, "--backend-batch-interval=1h"];
   const member = await MemberProcess.start(etcdBinary("3.5"), dataDir, ports, flags);
@@ -395,11 +357,9 @@ test("a crashed survivor of etcd 3.5 with authentication is not sent to a backup
   await auth.userList();
   await cluster.memberAdd({ peerURLs: ["http://127.0.0.1:9"] });
   await member.kill();
-  const { facts, loss } = (await planRecovery(dataDir)).report;
-  assert.deepEqual([facts.rules.status, loss], ["unknown", "later"]);
+  assert.equal(hasLosses((await planRecovery(dataDir)).report), false);
 });
 
-let foreignBackups = root;
 const freshSeeds = Array.from({ length: PAST_COUNT }, (_, number) => SEED + number);
 for (const seed of new Set([...freshSeeds, ...variants(KEPT_SEEDS, 0)])) {
   test(`past ${seed}`, async (t) => {
@@ -410,9 +370,6 @@ for (const seed of new Set([...freshSeeds, ...variants(KEPT_SEEDS, 0)])) {
       version ? etcdBinary(version) : OUR_ETCD,
       random,
     );
-    renameSync(past.backupDir, `${past.backupDir}.current`);
-    symlinkSync(foreignBackups, `${past.backupDir}.foreign`);
-    foreignBackups = `${past.backupDir}.current`;
     const counts: Record<string, number> = {};
     for (let number = 0; number < SEED_COUNT; number++) {
       const trace = [`damage ${number}: ${past.steps.join("; ")}`];

@@ -74,7 +74,7 @@ for (const version of variants(["3.7", "3.6", "3.5"] as const, 1)) {
       writeFileSync(`${dataDir}/member/snap/db`, Buffer.alloc(8192), { flag: "r+" });
       for (const name of readdirSync(`${dataDir}/member/wal`))
         writeFileSync(`${dataDir}/member/wal/${name}`, "");
-      assert.match((await runRecoverCommand(dataDir, "--yes")).output, /^Recovered.*INEXACT/s);
+      assert.match((await runRecoverCommand(dataDir, "--yes")).output, /^Recovered.*may be lost/s);
       member.start([], etcd);
       await member.untilHealthy();
       const found = await member.client.kv.range({ key });

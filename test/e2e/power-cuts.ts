@@ -91,20 +91,15 @@ async function trial(
   } else assert.match(output, /Authentication stays enabled/);
   assert.equal(code, 0, output);
   const found = await serve(program);
-  const verdict = /^Result: ([A-Z ]+)/m.exec(output)![1]!;
-  const report =
-    verdict !== "EXACT" ? readFileSync(`${dataDir}/member/recovery-report.txt`, "utf8") : "";
+  const hasLosses = !output.includes("No loss was found");
+  const report = hasLosses ? readFileSync(`${dataDir}/member/recovery-report.txt`, "utf8") : "";
   const keys = new Set([...report.matchAll(/^ {2}"(.*)"$/gm)].map((match) => match[1]!));
   const gaps = [...report.matchAll(/^ {2}(\d+)(?: to (\d+)|( and later.*))?$/gm)].map(
     ([, from, to = from, open]) => ({ from: Number(from), to: open ? Infinity : Number(to) }),
   );
   assert.deepEqual(writer.unreportedKeys(found, durable, { keys, gaps }), [], output);
-  if (verdict === "EXACT") {
-    const revision = Number(/up to revision (\d+)/.exec(output)![1]);
-    assert.deepEqual(writer.wrongKeys(found, revision, revision), [], output);
-  }
   const lostCount = writer.wrongKeys(found, durable).length;
-  count(`recover: ${verdict}`);
+  count(hasLosses ? "recover: losses found" : "recover: no loss found");
   count("recover: with durable keys lost", Number(lostCount > 0));
   count("keys: recovered", found.size);
   count("keys: listed", keys.size);

@@ -7,15 +7,11 @@ import { silentLogger } from "../../src/base/log.ts";
 import type { Disk } from "../../src/io/io.ts";
 import { MemoryDisk } from "../../src/io/memory-disk.ts";
 import { toPromise } from "../../src/io/task.ts";
+import { Recovery, type RecoveryOptions, type RecoveryPlan } from "../../src/recovery/recovery.ts";
 import { initialMembers } from "../../src/server/bootstrap/boot.ts";
 import { forceNewCluster } from "../../src/server/bootstrap/force-new-cluster.ts";
 import { clusterIdOf } from "../../src/server/cluster/identity.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
-import {
-  Recovery,
-  type RecoveryOptions,
-  type RecoveryPlan,
-} from "../../src/server/recovery/offline.ts";
 import { encodeMember } from "../../src/state/members.ts";
 import {
   type ContentSummary,
@@ -143,12 +139,9 @@ export async function runRecover(
   const machine = cluster.world.machine(BigInt(at));
   const { disk, clock } = cluster.node(at).isRunning ? machine : machine.start();
   const random = cluster.world.random.fork("recover");
-  const { dataDir, walDir, walSegmentBytes } = cluster.optionsOf(at);
-  const options = { dataDir, walDir, walSegmentBytes, bumpRevision: 1_000_000_000, ...overrides };
-  const recovery = new Recovery(
-    { disk, clock, random, openBackups: async () => cluster.archive.bucket },
-    options,
-  );
+  const { dataDir, walDir } = cluster.optionsOf(at);
+  const options = { dataDir, walDir, bumpRevision: 1_000_000_000, ...overrides };
+  const recovery = new Recovery({ disk, clock, random }, options);
   const run = async (): Promise<RecoveryPlan> => {
     try {
       const plan = await toPromise(recovery.plan());

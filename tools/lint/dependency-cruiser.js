@@ -21,6 +21,8 @@ const LAYERS = [
   "daemon",
   "proxy",
   "embed",
+  // Only the commands may import it, so a member cannot rebuild its database from its own files.
+  "recovery",
   "cmd",
 ];
 

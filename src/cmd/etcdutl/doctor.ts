@@ -10,7 +10,6 @@ import { FileError } from "../../base/file-error.ts";
 import { humanSize } from "../../base/human-size.ts";
 import { Job } from "../../base/job.ts";
 import { latin1 } from "../../base/latin1.ts";
-import { maxOf } from "../../base/lists.ts";
 import { silentLogger } from "../../base/log.ts";
 import { shellWord } from "../../base/printable.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
@@ -18,18 +17,21 @@ import type { CommandBody } from "../../cli/command.ts";
 import type { Clock, Disk } from "../../io/io.ts";
 import { MemoryDisk } from "../../io/memory-disk.ts";
 import { NodeRandom, randomHashKey } from "../../io/node-random.ts";
-import { attempt, isProgrammingError, toPromise } from "../../io/task.ts";
 import { boot } from "../../server/bootstrap/boot.ts";
 import { DRY_RUN_OPTIONS } from "../../server/bootstrap/dry-run.ts";
 import { FULL_STOP_ADVICE, needsFullStop } from "../../server/cluster/version-monitor.ts";
-import { rebuildExactly } from "../../server/recovery/at-startup.ts";
 import {
   type Inspection,
   inspect,
   lastAppliedIndex,
 } from "../../server/recovery/inspect/inspection.ts";
-import { lastResort, nextStep, planFor } from "../../server/recovery/judge/plan.ts";
-import { findBases } from "../../server/recovery/rebuild/rebuild.ts";
+import {
+  lastResort,
+  nextStep,
+  type Plan,
+  planFor,
+  revertAdvice,
+} from "../../server/recovery/plan.ts";
 import { membersFromWal } from "../../server/snapshots/logged-members.ts";
 import { V2DataError } from "../../server/snapshots/v2-data.ts";
 import { type PrefixRow, prefixRows, TopKeysScan } from "../../server/usage/usage.ts";
@@ -59,12 +61,9 @@ import { AlarmType, decodeAlarmMember } from "../../wire/generated/messages/rpc-
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
 import { Exit } from "../common/exit.ts";
 import type { View } from "../common/printers.ts";
-import { openBackups } from "./recover.ts";
 import type { UtlSession } from "./utl-session.ts";
 
 const MAX_PREFIX_ROWS = 10;
-/** @fixed because a trial rebuild keeps the whole database in memory */
-const MAX_TRIAL_BYTES = 256 << 20;
 
 interface CheckResult {
   readonly path: string;
@@ -203,32 +202,14 @@ function dryRunStartup(
   }
 }
 
-/** Tries the member's rebuild in memory, and returns the next step that the member would log. */
-async function predictRepair(
-  { deps }: UtlSession,
-  inspection: Inspection,
-  action: "rebuild" | "quarantine",
-): Promise<string> {
-  const { options, database, records } = inspection;
-  const [start, giveUp] = [
-    nextStep(action, inspection),
-    nextStep(lastResort(inspection), inspection),
-  ];
-  if (action === "quarantine") return `${start}. If no Quorate peer is healthy, ${giveUp}`;
-  const { pageCount = 0, pageSize = 0 } = (inspection.received ?? database.commits[0])?.meta ?? {};
-  // Without a database, nothing can confirm a backup, and a trial might not fit into memory.
-  if (pageCount === 0 && records.lastBackup) return giveUp;
-  if (pageCount * pageSize > MAX_TRIAL_BYTES)
-    return `${start}. If its log says that this has failed: ${giveUp}`;
-  const disk = new MemoryDisk();
-  disk.overlay(inspection.disk, options.dataDir);
-  if (options.walDir !== undefined) disk.overlay(inspection.disk, options.walDir);
-  disk.makeDirectory(memberPaths(options).snap);
-  const trial = { disk, clock: deps.clock, random: new NodeRandom(), openBackups };
-  const result = await toPromise(attempt(rebuildExactly(trial, { ...inspection, disk })));
-  if (!(result instanceof Error)) return start;
-  if (isProgrammingError(result as unknown)) throw result;
-  return `it cannot be rebuilt automatically (${result.message}); ${giveUp}`;
+/** Returns the next step for any damage, which is the one that the member would log. */
+function adviceFor(plan: Plan, inspection: Inspection): string {
+  if (plan.action === "start" || plan.action === "reset WAL")
+    return nextStep(lastResort({ ...inspection, ids: undefined }), inspection);
+  const step = nextStep(plan.action, inspection);
+  if (plan.action === "quarantine")
+    return `${step}. If no Quorate peer is healthy, ${nextStep(lastResort(inspection), inspection)}`;
+  return plan.isReverted ? step + revertAdvice(inspection.options) : step;
 }
 
 async function runChecks(
@@ -253,17 +234,16 @@ async function runChecks(
   await session.awaitUnlocked(paths.database);
   const inspection = Job.runSync(inspect(disk, options));
   const plan = planFor(inspection);
-  const isReplaced = plan.action === "rebuild" || plan.action === "quarantine";
-  const action =
-    plan.action === "start" ? lastResort({ ...inspection, ids: undefined }) : plan.action;
-  const report = new Report(
-    isReplaced
-      ? await predictRepair(session, inspection, plan.action)
-      : nextStep(action, inspection),
-  );
+  const report = new Report(adviceFor(plan, inspection));
   if (plan.action === "start") reportIntactLog(inspection, report);
-  else report.corrupted(plan.path, plan.problem);
-  if (isReplaced && inspection.v2Keys.length > 0) {
+  else if (plan.action === "reset WAL") {
+    const advice =
+      "no action needed for Quorate, which continues from the database. This is normal for a copy " +
+      "of a running member; otherwise check the disk, because it has lost writes";
+    report.note(plan.path, plan.problem, advice);
+  } else report.corrupted(plan.path, plan.problem);
+  const dropsV2Store = plan.action === "quarantine" || plan.action === "reset WAL";
+  if (dropsV2Store && inspection.v2Keys.length > 0) {
     const { problem, advice } = new V2DataError(inspection.v2Keys);
     report.error(path, problem, advice);
   }
@@ -280,7 +260,7 @@ async function runChecks(
     }
   }
   checkLocalRecords(disk, options, report);
-  if (!report.hasErrors) dryRunStartup(session, options, report);
+  if (plan.action === "start" && !report.hasErrors) dryRunStartup(session, options, report);
   return { path, report, database, log: logPositionOf(inspection) };
 }
 
@@ -478,18 +458,17 @@ function reportOtherDamage(
   }
 }
 
-function logPositionOf(inspection: Inspection): LogPosition {
-  const { wal, database } = inspection;
+function logPositionOf({ wal, database, received }: Inspection): LogPosition {
   const appliedIndex = lastAppliedIndex(database.commits);
   const isIntact = database.corruption === undefined && appliedIndex > 0;
-  const starts = Job.runSync(findBases(inspection)).map(({ index }) => index);
-  if (isIntact) starts.push(appliedIndex);
+  const startsEmpty = !wal.mayBeRestored;
   return {
     lastTerm: Math.max(termAt(wal, wal.lastIndex) ?? 0, isIntact ? database.commits[0]!.term : 0),
     lastIndex: Math.max(wal.lastIndex, appliedIndex),
-    intactIndex: maxOf(
-      starts.map((index) => reachFrom(wal, index)),
-      0,
+    intactIndex: Math.max(
+      isIntact ? reachFrom(wal, appliedIndex) : 0,
+      received?.appliedIndex ? reachFrom(wal, received.appliedIndex) : 0,
+      startsEmpty ? reachFrom(wal, 0) : 0,
     ),
   };
 }

@@ -4,25 +4,19 @@
 import { silentLogger } from "../../base/log.ts";
 import { printable, shellWord } from "../../base/printable.ts";
 import type { CommandBody } from "../../cli/command.ts";
-import { directoryFiles } from "../../daemon/backup/directory-files.ts";
 import type { File } from "../../io/io.ts";
 import { NodeRandom } from "../../io/node-random.ts";
 import { toPromise } from "../../io/task.ts";
 import { PeerTls } from "../../net/peer/peer-tls.ts";
 import { PeerTransport } from "../../net/peer/transport.ts";
-import type { ArchiveSource } from "../../server/backup/archive-catalog.ts";
-import { isS3Location } from "../../server/backup/backup-store.ts";
+import { findObstacle, type ProbedMember, probeMembers } from "../../recovery/quorum-probe.ts";
 import {
   Recovery,
   type RecoveryOptions,
   type RecoveryPlan,
   recoverFile,
-} from "../../server/recovery/offline.ts";
-import {
-  findObstacle,
-  type ProbedMember,
-  probeMembers,
-} from "../../server/recovery/quorum-probe.ts";
+} from "../../recovery/recovery.ts";
+import { hasLosses } from "../../recovery/report.ts";
 import { COMPRESSED_SUFFIX } from "../../storage/backup/compression.ts";
 import { localRecordsOf, memberPaths } from "../../storage/data-dir.ts";
 import { Records } from "../../storage/local-record-table.ts";
@@ -50,8 +44,9 @@ majority has failed. It works on the files of Quorate and of etcd 3.4 to 3.7, an
 the result. See "etcdctl runbook member-does-not-start" and "etcdctl runbook quorum-loss".
 
 Fence any other members first. The command shows what it can recover and what may be lost, asks for
-confirmation, and refuses if it can reach a quorum. It keeps a copy of the old data, and can be
-interrupted and repeated. Afterward, start the member with its usual flags.
+confirmation, and refuses if it can reach a quorum. It uses only the database, the WAL and
+--snapshot, keeps a copy of the old data, and can be interrupted and repeated. Afterward, start the
+member with its usual flags.
 
 With --snapshot and --output instead of --data-dir, it salvages a lone damaged snapshot or database
 file into a new snapshot.`,
@@ -141,20 +136,6 @@ async function openSnapshot({ deps }: UtlSession, path: string): Promise<File | 
   return (await decompressIfNeeded(deps.disk, path)) ?? deps.disk.open(path, { mode: "read" });
 }
 
-/**
- * Rejects S3, because the member does not record its S3 settings. The operator's credentials are no
- * substitute, because the location comes from a file that the service user can write.
- */
-export async function openBackups(location: string | undefined): Promise<ArchiveSource> {
-  if (location === undefined) throw new Error("their location is not known");
-  if (isS3Location(location)) {
-    throw new Error(
-      `this command has no credentials for them; run "etcdutl backup restore ${shellWord(location)} --output FILE", and pass --snapshot FILE to recover`,
-    );
-  }
-  return directoryFiles(location);
-}
-
 interface CommandOptions extends RecoveryOptions {
   readonly ignoresUnknown: boolean;
   readonly isConfirmed: boolean;
@@ -165,10 +146,7 @@ async function recover(session: UtlSession, options: CommandOptions): Promise<vo
   const progress = new RecoveryProgress(session.deps);
   const onProgress = progress.update.bind(progress);
   const endProgress = (): void => progress.end();
-  const recovery = new Recovery(
-    { disk, clock, random: new NodeRandom(), onProgress, openBackups },
-    options,
-  );
+  const recovery = new Recovery({ disk, clock, random: new NodeRandom(), onProgress }, options);
   try {
     const plan = await toPromise(recovery.plan()).finally(endProgress);
     if (plan.isRepeat) console.err("This member has already been recovered.\n");
@@ -235,7 +213,7 @@ function membersText(probed: readonly ProbedMember[]): string {
   return lines.length === 0 ? "" : `Other members:\n${lines.join("")}`;
 }
 
-/** An inexact report is also saved, before the confirmation, so that it can be read first. */
+/** A report with losses is also saved, before the confirmation, so that it can be read first. */
 function showReport({ deps }: UtlSession, options: RecoveryOptions, plan: RecoveryPlan): void {
   const next = "confirm the plan below and start the member";
   const shown = reportText(plan.report, next, MAX_SHOWN_LINES);
@@ -243,7 +221,7 @@ function showReport({ deps }: UtlSession, options: RecoveryOptions, plan: Recove
   deps.console.err(shown);
   const path = `${memberPaths(options).member}/recovery-report.txt`;
   deps.disk.remove(path);
-  if (plan.report.verdict === "exact" && shown === full) return;
+  if (!hasLosses(plan.report) && shown === full) return;
   const file = deps.disk.open(path, { mode: "create" });
   try {
     file.writeBlocking(Buffer.from(full), 0);
@@ -275,7 +253,7 @@ function planText(plan: RecoveryPlan): string {
     newRevision > revision
       ? `  3. Raise the revision from ${revision} to ${newRevision} and compact the history, so that clients list again.`
       : `  3. Continue at revision ${revision}. Clients that have seen a later one will miss changes without an error.`,
-    ...plan.doubts.map(printable),
+    ...plan.warnings.map(printable),
     "Leases restart with their full TTL.",
     ...alarms.map(({ alarm }) =>
       alarm === AlarmType.CORRUPT

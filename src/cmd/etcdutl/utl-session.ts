@@ -7,7 +7,7 @@ import { encodeConsole, lineLogger } from "../../cli/zap.ts";
 import { type Clock, type Disk, delay } from "../../io/io.ts";
 import { Backend } from "../../storage/backend.ts";
 import { openDatabase } from "../../storage/backup/backup.ts";
-import { localRecordsOf, memberPaths, recordDoubtfulEnd } from "../../storage/data-dir.ts";
+import { memberPaths } from "../../storage/data-dir.ts";
 import { DatabaseCorruptedError, DatabaseLockedError, type Store } from "../../storage/store.ts";
 import type { Console } from "../common/console.ts";
 import { Exit } from "../common/exit.ts";
@@ -124,7 +124,6 @@ export class UtlSession {
           throw error;
         }
       });
-      recordDoubtfulEnd(localRecordsOf(disk, directories), backend!);
       return backend!;
     } catch (error) {
       backend?.close(() => {});

@@ -69,21 +69,6 @@ export async function recover(
   return recoverTo(deps, timeline, await goalOf(deps, timeline, target), () => true);
 }
 
-/** Like `recover`, for the state after the entry at `index`. */
-export function recoverToIndex(
-  deps: RecoveryDeps,
-  timeline: Timeline,
-  index: number,
-): Promise<Replayer> {
-  rejectFork(timeline.runs);
-  return recoverTo(
-    deps,
-    timeline,
-    { by: "index", value: index, text: `entry ${index}` },
-    () => true,
-  );
-}
-
 function rejectFork(runs: readonly Run[]): void {
   const fork = describeFork(runs);
   if (fork !== undefined) throw new Error(fork);

@@ -12,7 +12,7 @@ import { type Task, TaskScope, toPromise, waitFor } from "../../io/task.ts";
 import { EntryType } from "../../raft/ready.ts";
 import { apply, applyNextPart } from "../../state/apply.ts";
 import { summarize, summaryText } from "../../state/mvcc/content-summary.ts";
-import { DEFAULT_STATE_SETTINGS, State, type StateSettings } from "../../state/state.ts";
+import { DEFAULT_STATE_SETTINGS, State } from "../../state/state.ts";
 import { Backend } from "../../storage/backend.ts";
 import { BackupError, copyBackup } from "../../storage/backup/backup.ts";
 import { COMPRESSED_SUFFIX, decompress } from "../../storage/backup/compression.ts";
@@ -45,8 +45,6 @@ export interface ReplayDeps {
   readonly random: Random;
   /** An existing private directory. It needs space for twice the size of the database. */
   readonly scratchDir: string;
-  /** The member's settings that affect apply, if the result is to replace its database. */
-  readonly settings?: Partial<StateSettings> | undefined;
   /** `total` is 0 if it is not known. */
   readonly onProgress?: ((done: number, total: number, text: string) => void) | undefined;
 }
@@ -81,7 +79,7 @@ export class Replayer {
     }
   }
 
-  private constructor({ disk, clock, random, settings }: ReplayDeps, path: string, unixMs: number) {
+  private constructor({ disk, clock, random }: ReplayDeps, path: string, unixMs: number) {
     const onFatal = (error: Error): void => {
       this.#failure = error;
       this.#rejectWait(error);
@@ -98,7 +96,6 @@ export class Replayer {
     // only to reject requests, or takes effect again when a member loads the restored database.
     this.state = State.open({
       ...DEFAULT_STATE_SETTINGS,
-      ...settings,
       records: this.#backend,
       log,
       serverVersion: ETCD_VERSION,
@@ -155,12 +152,6 @@ export class Replayer {
     }
   }
 
-  /** Instead of `close`: commits and closes the scratch database, and returns its path. */
-  async detach(): Promise<string> {
-    await this.#waitOrFail((resolve) => this.#backend.close(resolve));
-    return this.#path;
-  }
-
   /** Closes and deletes the scratch database. */
   async close(): Promise<void> {
     // Skip the final commit, because an entry that failed may be partially applied.
@@ -196,20 +187,17 @@ export class Replayer {
 /**
  * Applies an entry outside a running member, including any compaction that it starts. If a commit
  * fails, the backend calls its `onFatal` and the task never ends.
- * @returns true if the request has failed
  * @throws Error if the entry cannot be applied; the state is then unusable
  */
-export function* applyOffline(state: State, backend: Backend, entry: WalEntry): Task<boolean> {
+export function* applyOffline(state: State, backend: Backend, entry: WalEntry): Task {
   const commit = (): Task => waitFor((resume) => backend.commit(resume));
   const { index, term } = entry;
   /** Waits until the pages that the last step needed have been read from disk. */
   const waitForPages = () =>
     waitFor((resume) => backend.afterPrefetch(resume, /* isUrgent */ true));
-  let isRejected = false;
   if (entry.type === EntryType.Normal) {
     const outcome = apply(state, index, term, entry.data);
     while (outcome.continuation !== null && !applyNextPart(state, outcome)) yield* waitForPages();
-    isRejected = outcome.error !== null;
   } else {
     state.applyConfChange(index, term, confChangeOf(entry), () => NO_CONF_STATE);
   }
@@ -220,7 +208,6 @@ export function* applyOffline(state: State, backend: Backend, entry: WalEntry): 
     if (backend.isOverloaded) yield* commit();
   }
   if (backend.uncommittedBytes >= MAX_UNCOMMITTED_BYTES) yield* commit();
-  return isRejected;
 }
 
 /** Fetches a full backup, checks its SHA-256, and leaves the database at `path`. */

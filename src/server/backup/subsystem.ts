@@ -5,7 +5,6 @@ import type { Disk } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { State } from "../../state/state.ts";
 import { type MemberOptions, scaleToMemory } from "../options.ts";
-import type { ArchiveSource } from "./archive-catalog.ts";
 import { Archiver, type ArchiverDeps } from "./archiver.ts";
 import { BackupSource, type BackupSourceDeps } from "./backup-source.ts";
 import { type BackupStore, catchError, type ListDirectory, needsStaging } from "./backup-store.ts";
@@ -25,8 +24,6 @@ export interface BackupHost {
   readonly listDirectory?: ListDirectory;
   /** Required for continuous backup, S3 and encryption. */
   readonly backupStore?: BackupStore | undefined;
-  /** Opens the destination for reading. Required to rebuild the database from a backup. */
-  readonly openBackups?: (() => Promise<ArchiveSource>) | undefined;
 }
 
 export interface BackupSubsystem {

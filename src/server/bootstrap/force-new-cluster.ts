@@ -23,7 +23,7 @@ import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { Clock, Disk } from "../../io/io.ts";
 import { encodeMember, encodePromotion, idText, Members } from "../../state/members.ts";
 import type { Backend } from "../../storage/backend.ts";
-import { DataDir, recordDoubtfulEnd } from "../../storage/data-dir.ts";
+import { DataDir } from "../../storage/data-dir.ts";
 import { validSnapshots } from "../../storage/wal/read-log.ts";
 import { Wal } from "../../storage/wal/wal.ts";
 import { decodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
@@ -107,7 +107,6 @@ export async function forceNewCluster(deps: ForceDeps): Promise<number> {
         }
         // Appending after a gap would corrupt the WAL.
         checkWalEnd(lastIndex, backend.appliedIndex, dataDir);
-        recordDoubtfulEnd(dataDir.records, backend);
       },
     });
     try {

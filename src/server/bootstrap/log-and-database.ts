@@ -6,7 +6,7 @@
 //
 //   index of the newest snapshot record  ≤  the database's applied index  ≤  last index in the WAL
 //
-// These checks are cheap enough for every startup. recovery/judge/plan.ts explains a failure.
+// These checks are cheap enough for every startup. recovery/plan.ts explains a failure.
 
 import { CorruptionError } from "../../base/corruption-error.ts";
 import type { Steps } from "../../base/job.ts";
@@ -30,7 +30,7 @@ import { EntryType } from "../../wire/generated/messages/raft.ts";
 import { MAX_STARTUP_READ_BYTES, type MemberOptions, scaleToMemory } from "../options.ts";
 import { skippingBadBlocks } from "../recovery/inspect/damaged-reads.ts";
 import { inspect, readCommits } from "../recovery/inspect/inspection.ts";
-import { findLoss } from "../recovery/judge/plan.ts";
+import { findLoss } from "../recovery/plan.ts";
 
 type DataPaths = Pick<DataDir, "databasePath" | "walDirectory">;
 
@@ -60,7 +60,8 @@ export function installReceivedDatabase(
 
 /**
  * Runs before startup creates a database, which would hide that the file was lost. etcd replays a
- * WAL without a snapshot in that case, but only a rebuild can tell whether the result is exact.
+ * WAL without a snapshot in that case, but nothing shows that such a WAL is complete, or that
+ * it began on an empty database.
  *
  * @throws UnusableDataError if there is a WAL, and the database is missing or empty
  */
@@ -72,7 +73,7 @@ export function checkHasDatabase(disk: Disk, { hasWal, hadDatabase, databasePath
 /**
  * Compares a quarantined database with the WAL, before new entries take the place of lost ones.
  * Returns the last entry that it has applied, or 0.
- * @throws UnusableDataError if entries are lost, or if the member has no peers and must rebuild
+ * @throws UnusableDataError if entries are lost, or if the member has no peers that could repair it
  */
 export function* checkQuarantined(disk: Disk, options: DataDirOptions): Steps<number> {
   const commits = readCommits(skippingBadBlocks(disk, new Map()), memberPaths(options).corrupted);

@@ -56,7 +56,6 @@ interface ScrubberDeps {
   /** Time between two passes; 0 disables scrubbing. */
   readonly intervalMs: number;
   /** Called after each pass that finds no corruption. */
-  readonly onIntact: () => void;
 }
 
 export class Scrubber {
@@ -158,7 +157,6 @@ export class Scrubber {
       "verified-bytes": result.bytes,
       took: formatDurationMs(tookMs),
     });
-    this.#deps.onIntact();
     return tookMs;
   }
 

@@ -3,7 +3,6 @@
 import type { Pacer } from "../../io/pacer.ts";
 import type { Task } from "../../io/task.ts";
 import type { KeyValueHash } from "../../state/mvcc/hash.ts";
-import { Records } from "../../storage/local-record-table.ts";
 import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
 import type { InternalWriter } from "../admission/internal-write.ts";
 import type { MemberCore } from "../core.ts";
@@ -82,9 +81,6 @@ export function createIntegrity(
     pacer: deps.pacer,
     random: random.fork("scrubber"),
     intervalMs: options.scrubIntervalMs,
-    onIntact() {
-      if (quarantine.phase === undefined) dataDir.records.remove(Records.doubtfulEnd);
-    },
   });
   return {
     consistency,

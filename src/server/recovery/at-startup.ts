@@ -1,33 +1,33 @@
-// Carries out the plan for a data directory that has failed to load (judge/plan.ts). A rebuild
-// prepares a temporary file and takes effect with a rename, so it can be interrupted at any point.
+// Carries out the plan for a data directory that has failed to load (plan.ts). A member repairs
+// itself only from a peer. Rebuilding a database from the member's own files can lose writes without
+// a trace, so that is left to an operator and `etcdutl recover` (src/recovery/).
 
-import { assert } from "../../base/assert.ts";
-import { listOf } from "../../base/english.ts";
 import type { Logger } from "../../base/log.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
-import { type Io, type RequestNetwork, removeQuietly } from "../../io/io.ts";
-import { attempt, runInSlices, sleep, type Task } from "../../io/task.ts";
-import { DataDir, memberPaths } from "../../storage/data-dir.ts";
+import type { Io, RequestNetwork } from "../../io/io.ts";
+import { finish, runInSlices, sleep, type Task } from "../../io/task.ts";
+import { DataDir, localRecordsOf, memberPaths } from "../../storage/data-dir.ts";
+import { writeSnapshot } from "../../storage/snapshot/snapshots.ts";
 import { checkUnlocked, DatabaseLockedError } from "../../storage/store.ts";
+import { replaceWal } from "../../storage/wal/replace.ts";
 import { lockWal } from "../../storage/wal/wal.ts";
 import { markOnceReplaceable } from "../auto-join/damaged-member.ts";
 import { IdentityFile } from "../auto-join/identity-file.ts";
-import { type MemberOptions, minLeaseTtlSeconds } from "../options.ts";
+import { NO_CONF_STATE } from "../backup/replayer.ts";
+import type { MemberOptions } from "../options.ts";
 import { checkV2Keys } from "../snapshots/v2-data.ts";
 import { type Inspection, inspect } from "./inspect/inspection.ts";
-import { isRejected, lastResort, nextStep, planFor } from "./judge/plan.ts";
-import { judge } from "./judge/verdict.ts";
-import { type Rebuilt, rebuild } from "./rebuild/rebuild.ts";
-import type { RebuildDeps } from "./rebuild/scratch.ts";
+import { type Damage, lastResort, nextStep, planFor, revertAdvice } from "./plan.ts";
 
 const UNLOCK_POLL_MS = 5;
 const UNLOCK_TIMEOUT_MS = 60_000;
-const PROGRESS_LOG_INTERVAL_MS = 5000;
+/** Term 1 belongs to a bootstrap or a restore. */
+const FIRST_ELECTED_TERM = 2;
 
-interface StartupRepairDeps extends Pick<RebuildDeps, "openBackups"> {
+interface StartupRepairDeps {
   readonly log: Logger;
   readonly options: MemberOptions;
-  readonly io: Pick<Io, "clock" | "disk" | "random"> & { readonly network: RequestNetwork };
+  readonly io: Pick<Io, "clock" | "disk"> & { readonly network: RequestNetwork };
   readonly onWaiting?: (reason: string | undefined) => void;
 }
 
@@ -79,87 +79,59 @@ function* repair(deps: StartupRepairDeps, failure: Error): Task<string | undefin
     const action = lastResort({ members: inspection.members, ids: undefined });
     throw new UnusableDataError(failure.problem, nextStep(action, inspection));
   }
-  const { problem } = plan;
-  if (plan.action === "mount" || plan.action === "restore" || options.autoRepair === false) {
-    throw new UnusableDataError(problem, nextStep(plan.action, inspection));
+  if (plan.action === "reset WAL") return yield* resetWal(deps, inspection, plan);
+  const { action, problem } = plan;
+  if (action === "mount" || action === "restore" || options.autoRepair === false) {
+    const advice = plan.isReverted ? revertAdvice(options) : "";
+    throw new UnusableDataError(problem, nextStep(action, inspection) + advice);
   }
-  if (plan.action === "replace" || plan.action === "recover") {
-    return yield* rejoinOrGiveUp(deps, inspection, problem);
-  }
+  if (action !== "quarantine") return yield* rejoinOrGiveUp(deps, inspection, plan);
   checkV2Keys(inspection.v2Keys, deps);
   const dataDir = DataDir.open(disk, log, options);
-  const setAside = (): void => {
-    // In this case, `db` is missing or empty, and must not replace the file that has the data.
-    if (inspection.database.isSetAside) disk.remove(dataDir.databasePath);
-    dataDir.quarantineDatabase(problem);
-  };
-  if (plan.action === "quarantine" && !dataDir.isQuarantined) return void setAside();
   // A quarantined member gets here if it cannot tell who its peers are.
-  if (plan.action === "quarantine") return yield* rejoinOrGiveUp(deps, inspection, problem);
-  const rebuilt = yield* attempt(rebuildWithFlags(deps, inspection));
-  if (rebuilt instanceof Error) {
-    removeQuietly(disk, scratchPath(inspection));
-    const why = `${problem}; it cannot be rebuilt automatically (${rebuilt.message})`;
-    return yield* rejoinOrGiveUp(deps, inspection, why);
-  }
-  const { sources, index } = rebuilt;
-  setAside();
-  assert(dataDir.isQuarantined, "a rebuild would overwrite the database", dataDir.databasePath);
-  dataDir.useDatabase(scratchPath(inspection));
-  log.warn("rebuilt the database from the WAL", { sources, "applied-index": index });
-  return `the database was rebuilt from ${listOf(sources)}`;
+  if (dataDir.isQuarantined) return yield* rejoinOrGiveUp(deps, inspection, plan);
+  // In this case, `db` is empty, and must not replace the file that has the data.
+  if (inspection.database.isSetAside) disk.remove(dataDir.databasePath);
+  dataDir.quarantineDatabase(problem);
+  return undefined;
 }
 
 /**
- * Builds the database that a member may install by itself, in a file that startup would remove.
- * @throws Error with the reason why it needs an operator
+ * Replaces the WAL with a snapshot at the database's last entry. The database is not changed, and
+ * the replacement is atomic, so this can be interrupted at any point.
  */
-export function* rebuildExactly(deps: RebuildDeps, inspection: Inspection): Task<Rebuilt> {
-  const { isOutdated, commits } = inspection.database;
-  if (isRejected(inspection) || (isOutdated && commits[0]?.hasRoot && !inspection.received)) {
-    throw new Error(
-      'an operator may have put it there; to return to a backup, see "etcdctl runbook restore"',
-    );
-  }
-  const [path, lastIndex] = [scratchPath(inspection), inspection.settledIndex];
-  const rebuilt = yield* rebuild(deps, inspection, { path, lastIndex, mode: "replay" });
-  const { verdict, reasons } = judge(rebuilt.facts);
-  if (verdict !== "exact") throw new Error([...reasons, ...rebuilt.failures].join("; "));
-  assert(
-    rebuilt.index >= lastIndex && rebuilt.index <= inspection.wal.lastIndex,
-    "an exact rebuild does not fit the log: index, goal",
-    rebuilt.index,
-    lastIndex,
-  );
-  return rebuilt;
-}
-
-function scratchPath({ options }: Inspection): string {
-  return `${memberPaths(options).snap}/tmp-rebuilt.db`;
-}
-
-function rebuildWithFlags(deps: StartupRepairDeps, inspection: Inspection): Task<Rebuilt> {
-  const { io, log, options } = deps;
-  const { clock } = io;
-  const settings = { maxLearners: options.maxLearners, minLeaseTtl: minLeaseTtlSeconds(options) };
-  let loggedAtMs = clock.monotonicMs();
-  const onProgress = (done: number, total: number, step: string): void => {
-    if (clock.monotonicMs() - loggedAtMs < PROGRESS_LOG_INTERVAL_MS) return;
-    loggedAtMs = clock.monotonicMs();
-    log.info("rebuilding the database", { step, done, total });
-  };
-  // Configured backups must be checked even if startup has failed to record them.
-  const lastBackup = inspection.records.lastBackup ?? (options.backup && "");
-  const facts = { ...inspection, records: { ...inspection.records, lastBackup } };
-  return rebuildExactly({ ...deps, ...io, settings, onProgress }, facts);
+function* resetWal(
+  deps: StartupRepairDeps,
+  { wal, database, ids, v2Keys }: Inspection,
+  { problem }: Damage,
+): Task<string> {
+  const {
+    io: { disk },
+    log,
+    options,
+  } = deps;
+  checkV2Keys(v2Keys, deps);
+  const paths = memberPaths(options);
+  const { appliedIndex: index = 0, term: appliedTerm, membership } = database.commits[0]!;
+  const { memberId } = ids!;
+  const term = Math.max(appliedTerm, wal.hardState?.term ?? 0, FIRST_ELECTED_TERM);
+  const snapshot = { index, term, confState: { ...NO_CONF_STATE, voters: [memberId] } };
+  log.warn("continuing from the database, because this is the only member", { error: problem });
+  // A continuous backup cannot get the missing entries, so it needs a new timeline.
+  localRecordsOf(disk, options).reset("history");
+  yield* finish((done) => writeSnapshot(disk, paths.snap, snapshot, membership!, done));
+  const hardState = { term, vote: memberId, commit: index };
+  replaceWal(disk, paths.wal, { metadata: wal.metadata!, hardState, snapshot });
+  return `the WAL ended before the database's entry ${index} and was reset, so any later writes are lost`;
 }
 
 function* rejoinOrGiveUp(
   deps: StartupRepairDeps,
   inspection: Inspection,
-  problem: string,
+  { problem, isReverted }: Damage,
 ): Task<string> {
   const { io, log, options } = deps;
+  const advice = isReverted ? revertAdvice(options) : "";
   const { ids, members } = inspection;
   const isUnknown = members.length === 0;
   const action = isUnknown && options.initialCluster.size > 2 ? "replace" : lastResort(inspection);
@@ -169,14 +141,18 @@ function* rejoinOrGiveUp(
     new IdentityFile(io.disk, options).read()?.id;
   if (action === "recover" || options.autoJoin === undefined || memberId === undefined) {
     const named = memberId === undefined ? undefined : { memberId };
-    throw new UnusableDataError(problem, nextStep(action, { options, ids: named, members }));
+    throw new UnusableDataError(
+      problem,
+      nextStep(action, { options, ids: named, members }) + advice,
+    );
   }
   log.warn("this member cannot vote under its ID again, and will join under a new one", {
     error: problem,
   });
   const waitReason =
     `${problem}; the other members have no quorum with usable data; if they cannot regain it, ` +
-    nextStep("recover", inspection);
+    nextStep("recover", inspection) +
+    advice;
   yield* markOnceReplaceable(deps, { memberId, clusterId: ids?.clusterId, members, waitReason });
   return "the damaged data was set aside, and the member joined under a new ID";
 }

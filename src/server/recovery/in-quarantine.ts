@@ -24,7 +24,7 @@ import type { MemberCore } from "../core.ts";
 import { callPeer, type IncomingCall } from "../peer-rpc.ts";
 import type { LogSnapshots } from "../snapshots/log-snapshots.ts";
 import type { SnapshotSender } from "../snapshots/sender.ts";
-import { lastResort, nextStep } from "./judge/plan.ts";
+import { lastResort, nextStep } from "./plan.ts";
 
 const POLL_MS = 200;
 /** Exponential backoff between attempts, because each one makes a peer read its whole database. */

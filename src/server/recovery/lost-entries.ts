@@ -6,7 +6,7 @@
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import { Records } from "../../storage/local-record-table.ts";
 import type { MemberCore } from "../core.ts";
-import { lastResort, lostEntriesProblem, nextStep } from "./judge/plan.ts";
+import { lastResort, lostEntriesProblem, nextStep, revertAdvice } from "./plan.ts";
 
 /** The member must already have stopped handling Raft messages. */
 export function handleLostEntries(core: MemberCore, acknowledgedIndex: number): void {
@@ -20,7 +20,9 @@ export function handleLostEntries(core: MemberCore, acknowledgedIndex: number): 
   }
   const facts = { options, ids: core, members: members.all() };
   if (options.autoJoin === undefined || options.autoRepair === false) {
-    core.fatal(new UnusableDataError(problem, nextStep(lastResort(facts), facts)));
+    core.fatal(
+      new UnusableDataError(problem, nextStep(lastResort(facts), facts) + revertAdvice(options)),
+    );
     return;
   }
   log.warn("restarting to join again under a new ID", { error: problem });

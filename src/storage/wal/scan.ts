@@ -26,7 +26,7 @@ import {
   WINDOW_BYTES,
 } from "./read-log.ts";
 import { RecordType, type WalEntry } from "./record.ts";
-import { listSegments, SEGMENT_BYTES, type SegmentName, WalError } from "./segment.ts";
+import { listSegments, type SegmentName, WalError } from "./segment.ts";
 
 /**
  * Every startup reads this much after the end of the log, and samples the rest of the segment.
@@ -68,10 +68,6 @@ export interface WalScan {
   readonly hasStartSegment: boolean;
   /** False if a hole may have held the latest vote or the last entries. */
   readonly isEndIntact: boolean;
-  /** True if the last segment is full or lacks its preallocated size, so more may have followed. */
-  readonly mayBeTruncated: boolean;
-  /** True if an intact segment is not continued by the next one. */
-  readonly hasChainBreak: boolean;
   /** Where the last write begins to be incomplete, if a crash can explain that. */
   readonly tornOffset: number | undefined;
   /** True if the log may have begun with a restored database instead of an empty one. */
@@ -83,7 +79,6 @@ interface ScanOptions {
   readonly appliedIndex?: number;
   /** Scans the segments that were set aside under this name instead. */
   readonly suffix?: string;
-  readonly segmentBytes?: number | undefined;
   /** By path, the offsets of the bad blocks for which the disk has returned zeros so far. */
   readonly unreadable?: ReadonlyMap<string, ReadonlySet<number>>;
 }
@@ -92,11 +87,10 @@ interface ScanOptions {
 export function* scanWal(
   disk: Disk,
   directory: string,
-  { appliedIndex = 0, suffix = "", unreadable, segmentBytes = SEGMENT_BYTES }: ScanOptions = {},
+  { appliedIndex = 0, suffix = "", unreadable }: ScanOptions = {},
 ): Steps<WalScan> {
   const segments = disk.isDirectory(directory) ? listSegments(disk, directory, suffix) : [];
   const scanner = new Scanner(appliedIndex);
-  let mayBeTruncated = false;
   for (const [at, segment] of segments.entries()) {
     const path = `${directory}/${segment.name}`;
     const next = segments[at + 1];
@@ -106,12 +100,11 @@ export function* scanWal(
       const isLast = next === undefined;
       const reader = new SegmentReader({ file, isLast, crc: 0, verifyEntries: true });
       yield* scanner.scan(reader, { ...segment, path, isLast, unreadable, readNextCrc });
-      mayBeTruncated = reader.offset >= segmentBytes || file.sizeBytes() !== segmentBytes;
     } finally {
       file.close();
     }
   }
-  return { ...scanner.result(segments), mayBeTruncated };
+  return scanner.result(segments);
 }
 
 /** Returns the running CRC with which a segment begins, or undefined if it is corrupted. */
@@ -263,7 +256,6 @@ class Scanner {
   #lastIndex = 0;
   /** The entries in `#runs` up to this index can no longer be overwritten. */
   #settledIndex = 0;
-  #hasChainBreak = false;
   #isVoteKnown = true;
   #isLastIndexKnown = true;
   #mayBeRestored = false;
@@ -288,7 +280,7 @@ class Scanner {
     this.#previous = { segment, crc: reader.crc };
   }
 
-  result(segments: readonly SegmentName[]): Omit<WalScan, "mayBeTruncated"> {
+  result(segments: readonly SegmentName[]): WalScan {
     const commit = this.#hardState?.commit ?? 0;
     const snapshots = this.#snapshots
       .filter(({ index }) => index <= commit)
@@ -304,7 +296,6 @@ class Scanner {
       holes: [...this.#holes].map(([sequence, error]) => ({ error, isObsolete: sequence < start })),
       hasStartSegment: start >= 0,
       isEndIntact: segments.length > 0 && this.#isVoteKnown && this.#isLastIndexKnown,
-      hasChainBreak: this.#hasChainBreak,
       tornOffset: this.#tornOffset,
       mayBeRestored: this.#mayBeRestored,
     };
@@ -385,7 +376,6 @@ class Scanner {
     const { segment } = this.#previous;
     const isNext = sequence === segment.sequence + 1;
     if (isNext && crc === this.#previous.crc) return;
-    if (!this.#holes.has(segment.sequence)) this.#hasChainBreak = true;
     const reason = isNext
       ? "the next segment does not continue it (walpb: crc mismatch)"
       : `the segment with sequence ${segment.sequence + 1} is missing`;

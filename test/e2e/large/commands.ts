@@ -41,7 +41,7 @@ export const COMMAND_STEPS: readonly Step[] = [
         etcdutl recover --data-dir copy --yes 2> copy/report &
         while line=$(grep VmHWM /proc/$!/status); do peakKb=\${line//[^0-9]/}; sleep 0.1; done
         wait $!
-        has "Result: UNVERIFIED" < copy/report
+        has "No loss was found" < copy/report
         echo "peak: $peakKb kB" >&2
         (( \${peakKb:?} < 308000 ))
         rm -r copy`,

@@ -85,8 +85,6 @@ export const SAMPLE_RECORDS: {
   restored: { format: 2, index: 3, revision: 4, fingerprint: 5, hasJoined: true },
   incarnation: { unverified: [ID], excluded: [2n], removalIndex: 6, tokens: ["ab".repeat(16)] },
   provenance: { copies: [[ID, 7]], disputes: [[2n, 8]], isLost: false },
-  destination: "/backups",
-  doubtfulEnd: true,
   lostEntries: 12,
   timeline: "5f0c2a91be47",
   lastBackup: "/backups/1-2-20261231T000000Z-r4-k3.db",

@@ -48,9 +48,9 @@ test("a short report follows the erased progress line, and has only warnings tha
   const output = await recoverWithout(27);
   assert.match(
     output,
-    /\rverifying the files.*\r +\rCHECK THE USERS[^\n]*\nResult: INEXACT.*\] +\d+% copying the old/s,
+    /\rverifying the files.*\r +\r29 keys can be recovered.*\] +\d+% copying the old/s,
   );
-  assert.doesNotMatch(output, /recovery-report/);
+  assert.doesNotMatch(output, /recovery-report|CHECK THE USERS/);
 });
 
 test("the report's file is mentioned if it has more than the screen", async () => {
@@ -60,12 +60,15 @@ test("the report's file is mentioned if it has more than the screen", async () =
   assert.equal(readFileSync(path!, "utf8").match(/"k\d+"/g)!.length, 27);
 });
 
-test("the backups in a directory are used without a flag", async () => {
+test("a backup directory is only mentioned, even if its path begins like the data directory's", async () => {
   writeImage(disk, dataDir, intact);
-  const flags = [...FAST_FLAGS, `--backup-dir=${root}/backups`, "--backup-continuous"];
+  const flags = [...FAST_FLAGS, `--backup-dir=${dataDir}-backups`, "--backup-continuous"];
   const member = await MemberProcess.start(OUR_ETCD, dataDir, ports, flags);
   await until(() => existsSync(`${dataDir}/member/${Records.lastBackup.fileName}`));
   await member.stop();
   const output = await recoverWithout(2, readImage(disk, dataDir));
-  assert.match(output, /Result: UNVERIFIED\. 30 keys.*a backup, as of/s);
+  assert.match(
+    output,
+    /29 keys can be recovered.*last backup was \S+-backups\/\S+, which was not used/s,
+  );
 });

@@ -8,6 +8,7 @@ import { latin1 } from "../../../src/base/latin1.ts";
 import { runEtcdutl } from "../../../src/cmd/etcdutl/root.ts";
 import { MemoryDisk } from "../../../src/io/memory-disk.ts";
 import { NodeClock } from "../../../src/io/node-clock.ts";
+import { hasLosses } from "../../../src/recovery/report.ts";
 import { openDatabase } from "../../../src/storage/backup/backup.ts";
 import { encodeMetaPage } from "../../../src/storage/bolt/meta.ts";
 import { decodeKeyValue } from "../../../src/wire/generated/messages/kv.ts";
@@ -78,12 +79,9 @@ function fileOf(bytes: Buffer) {
   return file;
 }
 
-test("without meta pages, the stored checksum proves that the scan is complete", async () => {
+test("without meta pages, the stored checksum shows that the scan is complete", async () => {
   const { report, found } = await recoverImage(withDatabase((bytes) => bytes.fill(0, 0, 8192)));
-  assert.deepEqual(
-    [report.verdict, report.facts.continuity.status, writer.wrongKeys(found, writer.revision)],
-    ["unverified", "confirmed", []],
-  );
+  assert.deepEqual([hasLosses(report), writer.wrongKeys(found, writer.revision)], [false, []]);
 });
 
 for (const how of ["bit", "page"] as const) {
@@ -99,11 +97,11 @@ for (const how of ["bit", "page"] as const) {
     assert.notEqual(found.get(coldKey), coldValue);
     found.delete(coldKey);
     assert.deepEqual(
-      [report.verdict, writer.unreportedKeys(found, writer.revision, report)],
-      ["inexact", []],
+      [hasLosses(report), writer.unreportedKeys(found, writer.revision, report)],
+      [true, []],
     );
     const filled = await recoverImage(image, { snapshot: fileOf(older.get("snap/db")!) });
-    assert.deepEqual([filled.report.verdict, filled.found], ["exact", expected]);
+    assert.deepEqual([hasLosses(filled.report), filled.found], [false, expected]);
   });
 }
 
@@ -173,19 +171,6 @@ test("a well-formed tree without checksums that has lost most keys is not believ
   assert.deepEqual((await recoverImage(image)).found, expected);
 });
 
-const unloadable = withoutChecksums((db) => replaceAll(db, "authRevision\0", "authRevision\xff"));
-
-test("a base that is well-formed but cannot be loaded is passed over", async () => {
-  const image = withDatabase((db) => db.fill(0, 0, 8192));
-  assert.deepEqual((await recoverImage(image, { snapshot: fileOf(unloadable) })).found, expected);
-});
-
-test("if the best base cannot be loaded, the next one is used", async () => {
-  const image = new Map([...older].filter(([name]) => !name.endsWith(".wal")));
-  const { report } = await recoverImage(image, { snapshot: fileOf(unloadable) });
-  assert.match(report.sources[0]!, /snap\/db, as of entry/);
-});
-
 test("a flipped bit does not turn authentication off, even without meta pages", async () => {
   for (const lostBytes of [0, 8192]) {
     const image = withDatabase((db) =>
@@ -205,13 +190,13 @@ test("a snapshot from before authentication was enabled does not turn it off", a
   assert.ok((await recoverImage(image, { snapshot: fileOf(snapshot) })).report.isAuthEnabled);
 });
 
-test("a snapshot whose authentication may have been flipped off is no base", async () => {
+test("a snapshot whose authentication may have been flipped off does not open the cluster", async () => {
   const snapshot = withoutChecksums(
     (db) => replaceAll(db, "authEnabled\x01", "authEnabled\0"),
     older,
   );
   const image = withDatabase((db) => db.fill(0));
-  await assert.rejects(recoverImage(image, { snapshot: fileOf(snapshot) }), /without --snapshot/);
+  assert.ok((await recoverImage(image, { snapshot: fileOf(snapshot) })).report.isAuthEnabled);
 });
 
 test("without a WAL, all keys return, but the end is open", async () => {
@@ -244,12 +229,12 @@ test("a lone damaged file becomes a snapshot that can be restored", async () => 
     .writeBlocking(withDamaged(coldValue, "page").get("snap/db")!, 0);
   assert.match(await run("doctor /bad"), /etcdutl recover --snapshot \/bad --output/);
   const report = await run("recover --snapshot /bad --output /good");
-  assert.ok(Number(/INEXACT. (\d+) keys/.exec(report)?.[1]) > expected.size - 20, report);
+  assert.ok(Number(/(\d+) keys can be/.exec(report)?.[1]) > expected.size - 20, report);
   assert.match(await run("snapshot restore /good --data-dir /restored"), /restored snapshot/);
   assert.match(await run("doctor /restored"), /restored: healthy/);
 });
 
-test("fuzzed directories neither crash doctor and recover, nor pass for exact", async () => {
+test("fuzzed directories neither crash doctor and recover, nor hide a loss", async () => {
   const random = new SimRandom(SEED);
   for (let run = 0; run < scaled(6, 500); run++)
     await fuzzOnce(writer, [older, intact], durable, random);

@@ -422,28 +422,23 @@ test("a quarantined member is live, but neither ready nor healthy", async () => 
   assert.deepEqual(await Promise.all(statuses), [200, 503, 503]);
 });
 
-test("a single member exits with the remedy if it cannot rebuild, and tries again at startup", () => {
+test("a single member exits with the remedy, and does so again at startup", () => {
   const cluster = filledCluster(1);
-  diskOf(cluster, 1).availableBytes = 10 << 20;
   flipBitIn(diskOf(cluster, 1), VALUE_TO_CORRUPT, 1001);
   assert.throws(() => {
     cluster.member(1).scrubber.start();
     cluster.world.runFor(60_000);
-  }, /db.corrupted is corrupted.*disk space.*etcdutl recover/);
+  }, /db.corrupted is corrupted.*etcdutl recover/);
   cluster.kill(1);
-  diskOf(cluster, 1).availableBytes = Infinity;
-  cluster.launch(1);
-  assert.ok(cluster.until(() => cluster.node(1).isUp));
-  assertRepaired(cluster, 1);
+  assert.throws(() => cluster.start(1), /db.corrupted is corrupted.*etcdutl recover/);
 });
 
-test("a single member that cannot rebuild its database does not start, and leaves the file alone", () => {
+test("a single member with a corrupted database does not start, and leaves the file alone", () => {
   const cluster = filledCluster(1);
   const disk = diskOf(cluster, 1);
   cluster.stop(1);
   flipBitIn(disk, "LEASE_ID", 7);
   const before = readFile(disk);
-  disk.availableBytes = 1000;
   assert.throws(() => cluster.start(1), /checksum mismatch in leases.*etcdutl recover/);
   assert.deepEqual(readFile(disk), before);
 });

@@ -9,9 +9,9 @@ import { runEtcdutl } from "../../../src/cmd/etcdutl/root.ts";
 import { MemoryDisk } from "../../../src/io/memory-disk.ts";
 import { NodeClock } from "../../../src/io/node-clock.ts";
 import { toPromise } from "../../../src/io/task.ts";
+import { findObstacle, probeMembers } from "../../../src/recovery/quorum-probe.ts";
+import { hasLosses } from "../../../src/recovery/report.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
-import { findObstacle, probeMembers } from "../../../src/server/recovery/quorum-probe.ts";
-import { MetaKey } from "../../../src/storage/schema.ts";
 import { newestSnapshotsSteps, readLog } from "../../../src/storage/wal/read-log.ts";
 import { RecordEncoder } from "../../../src/storage/wal/record.ts";
 import { DATABASE } from "../../simulation/corruption.ts";
@@ -24,7 +24,6 @@ import {
   WAL,
   writeImage,
 } from "../../simulation/damage/faults.ts";
-import { CONTINUOUS_BACKUP } from "../../simulation/features/archive.ts";
 import { Rule } from "../../simulation/features/auto-join.ts";
 import {
   backupOf,
@@ -64,7 +63,7 @@ class Outage {
     for (let n = 0; n < KEY_COUNT; n++) {
       cluster.put(cluster.leader!, `k${n}`, valueAt(n));
       assert.ok(cluster.awaitResponses());
-      if (n % 10 === 0) cluster.world.runFor(config.archive ? 6000 : 200);
+      if (n % 10 === 0) cluster.world.runFor(200);
       if (n === 10) this.early = imageOf(cluster.diskOf(1));
     }
     // The WAL is purged every 30 s.
@@ -110,12 +109,7 @@ class Outage {
     this.launch(options);
     for (let ms = 0; ms < 30_000 && !this.errors.has(1); ms += 100) {
       cluster.world.runFor(100);
-      // A backup is fetched with promises and decompressed in real time.
       await setImmediate();
-      while (this.#isFetching) {
-        await setImmediate();
-        cluster.world.runFor(0.1);
-      }
       if (!cluster.nodes.every(({ isReady, member }) => isReady && !member!.status.isQuarantined))
         continue;
       for (const member of cluster.running) {
@@ -133,12 +127,6 @@ class Outage {
     const clock = Object.assign(new NodeClock(), { wallMs: () => this.#unixMs });
     await runEtcdutl(["doctor", "/data"], { console, clock, disk: this.cluster.diskOf(1) });
     return console.output.toString();
-  }
-
-  get #isFetching(): boolean {
-    const disk = this.cluster.diskOf(1);
-    const snap = "/data/member/snap";
-    return disk.exists(snap) && disk.list(snap).some((name) => disk.isDirectory(`${snap}/${name}`));
   }
 
   get repairs(): string {
@@ -161,23 +149,14 @@ const ROWS: readonly (readonly [FaultName, number])[] = [
   ["db-bit", 5],
   ["db-old", 0],
 ];
-const FULL_BACKUPS = { ...CONTINUOUS_BACKUP, isContinuous: false, intervalMs: 20_000 };
 const VARIANTS = {
   "one member": { size: 1 },
   "three members": { size: 3, autoJoin: true },
   "purged WAL": { size: 1, options: PURGED },
-  "purged WAL, full backups": {
-    size: 1,
-    archive: true,
-    options: { ...PURGED, backup: FULL_BACKUPS },
-  },
-  "purged WAL, continuous backup": { size: 1, archive: true, options: PURGED },
 };
 
 for (const [variant, config] of Object.entries(VARIANTS)) {
   for (const [name, n] of ROWS) {
-    // Backups make a difference only for the database.
-    if ("archive" in config && !name.startsWith("db-")) continue;
     test(`${variant}: ${name} ${n || ""}`, async () => {
       const outage = new Outage(config);
       const disk = outage.cluster.diskOf(1);
@@ -186,14 +165,13 @@ for (const [variant, config] of Object.entries(VARIANTS)) {
       const damaged = imageOf(disk);
       const result = await outage.start();
       const isWalDamaged = name.startsWith("wal-");
-      const hasNoBase = variant === "purged WAL" && name.startsWith("db-");
-      const needsOperator = isWalDamaged || /db-(missing|empty|truncated|old)/.test(name);
-      if (hasNoBase || (needsOperator && config.size === 1)) {
+      if (config.size === 1 && name !== "snap-empty") {
         assert.match(result, /; run "etcdutl recover --data-dir \/data"/);
         assert.deepEqual(imageOf(disk), damaged);
-        if (hasNoBase) return;
-        await runRecover(outage.cluster, 1);
-        assert.equal(await outage.start(), "serves");
+        const { report } = await runRecover(outage.cluster, 1);
+        // Neither file has the first keys any longer.
+        if (variant === "purged WAL" && name.startsWith("db-")) assert.ok(hasLosses(report));
+        else assert.equal(await outage.start(), "serves");
         return;
       }
       assert.equal(result, "serves");
@@ -219,14 +197,6 @@ test("with --auto-repair=false, damaged files stay as they are", async () => {
   }
 });
 
-test("a lost last commit is recovered from the previous one, but not automatically", async () => {
-  const outage = new Outage({ size: 1, options: PURGED });
-  outage.damage("db-bit", 89);
-  assert.match(await outage.start(), /the WAL continues from its previous commit/);
-  await runRecover(outage.cluster, 1);
-  assert.equal(await outage.start(), "serves");
-});
-
 test("a hole in unapplied entries is not taken for a torn write", async () => {
   const outage = new Outage({ size: 1, options: { snapshotCount: 1000 } });
   outage.damage("db-old");
@@ -243,22 +213,12 @@ test("a corrupted database still proves that the WAL has lost its end", async ()
   assert.match(await outage.start(), /etcdutl recover/);
 });
 
-test("a restored member is not rebuilt from an empty store", async () => {
+test("a restored member without its database logs etcd's message", async () => {
   const outage = new Outage({ size: 1 }, (cluster) => {
     restoreMember(cluster.world, cluster.node(1).machine, backupOf(20), cluster.optionsOf(1));
   });
   outage.damage("db-missing");
   assert.match(await outage.start(), /failed to find database snapshot file.*etcdutl recover/);
-});
-
-test("the backups of an earlier cluster with the same IDs are no base", async () => {
-  const config = VARIANTS["purged WAL, continuous backup"];
-  const [earlier, outage] = [new Outage({ ...config, seed: 2 }), new Outage(config)];
-  const { files } = outage.cluster.archive.bucket;
-  files.clear();
-  for (const [path, bytes] of earlier.cluster.archive.bucket.files) files.set(path, bytes);
-  outage.damage("db-missing");
-  assert.match(await outage.start(), /no backup of this history.*etcdutl recover/);
 });
 
 test("--force-new-cluster does not change the WAL of a member without a database", async () => {
@@ -273,45 +233,6 @@ test("an empty data directory beside a WAL is taken for a missing mount", async 
   const outage = new Outage({ size: 1, options: { walDir: "/wal" } });
   outage.cluster.diskOf(1).remove("/data");
   for (const _ of [1, 2]) assert.match(await outage.start(), /mount the volumes that hold \/data/);
-});
-
-test("rebuilds stop if the disk is full or keeps corrupting the database", async () => {
-  const outage = new Outage({ size: 1 });
-  const disk = outage.cluster.diskOf(1);
-  outage.damage("db-bit");
-  disk.availableBytes = 1000;
-  assert.match(await outage.start(), /not enough disk space for the rebuild/);
-  disk.availableBytes = Infinity;
-  assert.equal(await outage.start(), "serves");
-  outage.cluster.stop(1);
-  outage.damage("db-bit");
-  assert.match(await outage.doctor(), /db.corrupted.old may have.*; run "etcdutl recover/);
-  assert.match(await outage.start(), /db.corrupted.old may have/);
-  assert.equal(disk.list("/data/member/snap").filter((name) => name.includes("db")).length, 2);
-});
-
-test("a rebuild survives a power loss at any file operation", async () => {
-  const outage = new Outage({ size: 1 });
-  const { cluster } = outage;
-  const disk = cluster.diskOf(1);
-  outage.damage("db-bit", 40);
-  for (let call = 1, isInterrupted = true; isInterrupted; call += scaled(5, 1)) {
-    const damaged = disk.image();
-    cluster.checks.beginHistory();
-    disk.losePowerAt(call);
-    try {
-      outage.launch();
-      cluster.until(() => disk.hasLostPower || cluster.node(1).isUp || outage.errors.size > 0);
-    } catch (error) {
-      if (!(error instanceof PowerLoss)) throw error;
-    }
-    isInterrupted = !cluster.node(1).isUp;
-    assert.ok(isInterrupted || call > 50);
-    cluster.crash(1);
-    assert.equal(await outage.start(), "serves", `call ${call}`);
-    cluster.crash(1);
-    disk.mount(damaged);
-  }
 });
 
 test("without a quorum, damaged members keep their data in place", async () => {
@@ -347,6 +268,76 @@ for (const autoJoin of [true, false]) {
   });
 }
 
+test("members that were all reverted on purpose return after the printed command", async () => {
+  const outage = new Outage({ size: 3 });
+  const { cluster } = outage;
+  cluster.checks.failsTest = false;
+  await outage.start();
+  cluster.elect(3);
+  cluster.world.runFor(500);
+  const images = [1, 2, 3].map((at) => cluster.diskOf(at).image());
+  cluster.writeFor(1000, cluster.member(3));
+  for (const at of [1, 2, 3]) {
+    cluster.crash(at);
+    cluster.diskOf(at).mount(images[at - 1]!);
+    cluster.launch(at);
+    cluster.world.runFor(300);
+  }
+  assert.deepEqual([...outage.errors.keys()], [1, 2]);
+  const command = /reverted every member on purpose, run "rm (\S+)"/;
+  assert.match(outage.errors.get(1)!, command);
+  assert.match(await outage.doctor(), command);
+  const [, path] = command.exec(await outage.start())!;
+  cluster.world.runFor(100);
+  for (const at of [1, 2]) cluster.diskOf(at).remove(path!);
+  assert.equal(await outage.start(), "serves");
+});
+
+test("a live copy of the only member starts, although its database is ahead of its WAL", async () => {
+  const outage = new Outage({ size: 1 });
+  revertWal(outage, () => {});
+  assert.match(await outage.doctor(), /continues from the database.*healthy/s);
+  assert.equal(await outage.start(), "serves");
+  assert.match(outage.repairs, /the WAL ended before the database's entry/);
+  const { cluster } = outage;
+  cluster.put(cluster.member(1), "later", "value");
+  assert.ok(cluster.awaitResponses());
+  cluster.crash(1);
+  assert.equal(await outage.start(), "serves");
+  assert.equal(cluster.read(cluster.member(1), "later"), "value");
+});
+
+test("the first startup of a live copy survives a power loss at any file operation", async () => {
+  const outage = new Outage({ size: 1 });
+  const { cluster } = outage;
+  const disk = cluster.diskOf(1);
+  revertWal(outage, () => {});
+  const copy = disk.image();
+  for (let call = 1, isInterrupted = true; isInterrupted; call += scaled(3, 1)) {
+    cluster.checks.beginHistory();
+    disk.losePowerAt(call);
+    try {
+      outage.launch();
+      cluster.until(() => disk.hasLostPower || cluster.node(1).isUp || outage.errors.size > 0);
+    } catch (error) {
+      if (!(error instanceof PowerLoss)) throw error;
+    }
+    isInterrupted = !cluster.node(1).isUp;
+    cluster.crash(1);
+    assert.equal(await outage.start(), "serves", `call ${call}`);
+    cluster.crash(1);
+    disk.mount(copy.afterCrash(disk.random, ["kept"]));
+  }
+});
+
+for (const size of [2, 3]) {
+  test(`a live copy of one of ${size} members does not start, because it may have lost a vote`, async () => {
+    const outage = new Outage({ size });
+    revertWal(outage, () => {});
+    assert.match(await outage.start(), /the log is older than the database/);
+  });
+}
+
 /** Loses the WAL's later writes without a torn record, as a disk that ignores flushes does. */
 function revertWal(outage: Outage, change: (image: Image) => unknown): void {
   const disk = outage.cluster.diskOf(1);
@@ -358,7 +349,7 @@ function revertWal(outage: Outage, change: (image: Image) => unknown): void {
   outage.cluster.checks.beginHistory();
 }
 
-test("a rebuild does not drop writes that only the database's pages still have", async () => {
+test("recover does not drop writes that only the database's pages still have", async () => {
   const outage = new Outage({ size: 1, options: { snapshotCount: 1000 } });
   revertWal(outage, (image) => image.get(DATABASE)!.fill(0, 0, 8192));
   assert.match(await outage.start(), /etcdutl recover/);
@@ -370,7 +361,7 @@ test("a .snap file proves that a single member's WAL has lost its end", async ()
   const outage = new Outage({ size: 1 });
   revertWal(outage, (image) => image.get(DATABASE)!.fill(0));
   assert.match(await outage.start(), /etcdutl recover/);
-  assert.equal((await runRecover(outage.cluster, 1)).report.verdict, "inexact");
+  assert.match((await runRecover(outage.cluster, 1)).report.losses.join(), /there is a .snap file/);
 });
 
 test("a quarantined member without its WAL does not start a new cluster", async () => {
@@ -380,7 +371,7 @@ test("a quarantined member without its WAL does not start a new cluster", async 
   disk.rename("/wal", "/unmounted");
   assert.match(await outage.start(), /mount the volumes that hold .*\/wal/);
   disk.rename("/unmounted", "/wal");
-  assert.equal(await outage.start(), "serves");
+  assert.match(await outage.start(), /etcdutl recover/);
 });
 
 test("a snapshot of an earlier cluster with the same IDs is rejected", async () => {
@@ -394,7 +385,7 @@ test("a snapshot of an earlier cluster with the same IDs is rejected", async () 
   outage.damage("db-missing");
   await assert.rejects(
     runRecover(outage.cluster, 1, { snapshot }),
-    /nothing shows that the snapshot/,
+    /the snapshot does not belong.*without --snapshot.*runbook restore/,
   );
 });
 
@@ -413,27 +404,22 @@ test("one of two members is not told to recover from its own damaged files", asy
   assert.match(await outage.start(), /on the member with the best data/);
 });
 
-test("the database's checksum proves that a snapshot is from this cluster", async () => {
+test("a snapshot that the WAL continues replaces a damaged database", async () => {
   const outage = new Outage({ size: 1 }, (cluster) => {
     restoreMember(cluster.world, cluster.node(1).machine, backupOf(20), cluster.optionsOf(1));
   });
   const snapshot = new MemoryDisk().open("/snapshot", { mode: "create" });
   snapshot.writeBlocking(outage.early!.get(DATABASE)!, 0);
   outage.damage("db-bit");
-  assert.equal((await runRecover(outage.cluster, 1, { snapshot })).report.verdict, "exact");
+  const { report } = await runRecover(outage.cluster, 1, { snapshot });
+  assert.deepEqual([report.start, hasLosses(report)], ["snapshot", false]);
+  assert.equal(await outage.start(), "serves");
 });
 
 test("a .snap file reveals lost entries even if the WAL has no snapshot record", async () => {
   const outage = new Outage({ size: 1 });
   revertWal(outage, (image) => image.delete(DATABASE));
   assert.match(await outage.start(), /etcdutl recover/);
-});
-
-test("the continuous backup reveals lost entries", async () => {
-  const outage = new Outage({ size: 1, archive: true, options: { snapshotCount: 1000 } });
-  revertWal(outage, (image) => image.get(DATABASE)!.fill(0));
-  outage.cluster.diskOf(1).remove("/data/member/quorate-last-backup");
-  assert.match(await outage.start(), /is in the continuous backup.*etcdutl recover/);
 });
 
 test("a page that reveals lost entries keeps a member from voting", async () => {
@@ -482,7 +468,7 @@ for (const hasLoss of [true, false]) {
 }
 
 for (const isQuarantined of [false, true]) {
-  test(`a rebuild with the wrong checksum is not served (quarantined: ${isQuarantined})`, async () => {
+  test(`a damaged database is not combined with a clone's WAL (quarantined: ${isQuarantined})`, async () => {
     const [other, outage] = ["one", "two"].map((value) => {
       const made = new Outage({ size: 1 });
       const member = made.cluster.start(1);
@@ -498,22 +484,11 @@ for (const isQuarantined of [false, true]) {
     revertWal(outage, () => {});
     outage.damage("db-bit");
     if (isQuarantined) disk.rename(DATABASE, `${DATABASE}.corrupted`);
-    assert.match(await outage.doctor(), /does not reproduce the database's checksum.*recover/);
-    assert.match(await outage.start(), /does not reproduce the database's checksum/);
+    assert.match(await outage.start(), /etcdutl recover/);
     outage.cluster.kill(1);
-    await assert.rejects(runRecover(outage.cluster, 1), /different histories/);
+    await assert.rejects(runRecover(outage.cluster, 1), /does not belong to the WAL/);
   });
 }
-
-test("damage to the stored checksum itself does not prevent a rebuild", async () => {
-  const outage = new Outage({ size: 1 });
-  const disk = outage.cluster.diskOf(1);
-  const bytes = imageOf(disk).get(DATABASE)!;
-  for (let at = 0; (at = bytes.indexOf(MetaKey.checksums, at + 1)) > 0; )
-    disk.flipBit(DATABASE, 8 * (at + MetaKey.checksums.length));
-  assert.equal(await outage.start(), "serves");
-  assert.match(outage.repairs, /rebuilt/);
-});
 
 for (const [name, survivors] of [
   ["db-old", 8],
@@ -528,7 +503,7 @@ for (const [name, survivors] of [
     outage.damage(name);
     const [segment] = segmentsOf(imageOf(disk));
     const damaged = imageOf(disk).get(segment!)!;
-    assert.match(await outage.start(), /had been synced are missing|WAL lacks entry/);
+    assert.match(await outage.start(), /etcdutl recover/);
     assert.ok(imageOf(disk).get(segment!)!.equals(damaged));
   });
 }
@@ -550,21 +525,14 @@ function appendToWal({ cluster }: Outage, entries: readonly Uint8Array[], holeBy
   writeImage(disk, image);
 }
 
-for (const [size, snapshotCount] of [
-  [1, 30],
-  [1, 1000],
-  [3, 30],
-] as const) {
-  test(`a repair does not drop v2 keys (size ${size}, --snapshot-count ${snapshotCount})`, async () => {
-    const outage = new Outage({ size, options: { snapshotCount } });
-    appendToWal(outage, [Buffer.from("\x08\x01\x12\x03PUT\x1a\x06/1/old")]);
-    outage.damage("db-missing");
-    assert.match(await outage.doctor(), /1 v2 key would be lost/);
-    for (const _ of [1, 2]) assert.match(await outage.start(), /1 v2 key would be lost/);
-    const expected = size === 1 && snapshotCount === 30 ? /etcdutl recover/ : /^serves$/;
-    assert.match(await outage.start({ discardsV2Data: true }), expected);
-  });
-}
+test("a repair does not drop v2 keys", async () => {
+  const outage = new Outage({ size: 3 });
+  appendToWal(outage, [Buffer.from("\x08\x01\x12\x03PUT\x1a\x06/1/old")]);
+  outage.damage("db-missing");
+  assert.match(await outage.doctor(), /1 v2 key would be lost/);
+  for (const _ of [1, 2]) assert.match(await outage.start(), /1 v2 key would be lost/);
+  assert.equal(await outage.start({ discardsV2Data: true }), "serves");
+});
 
 test("a member stops joining again until its old copies are deleted", async () => {
   const outage = new Outage({ size: 3, autoJoin: true });
@@ -589,23 +557,4 @@ test("doctor gives the same next step as the log if all members are quarantined"
   const [step] = /run "etcdctl member replace.*etcdutl recover.*/.exec(await outage.start())!;
   outage.cluster.stop(1);
   assert.ok((await outage.doctor()).includes(step));
-});
-
-test("a single member gives up on a backup download that hangs", async () => {
-  const outage = new Outage({ size: 1, archive: true, options: PURGED });
-  const { cluster } = outage;
-  outage.damage("db-missing");
-  let isHanging = false;
-  cluster.archive.bucket.read = async function* () {
-    isHanging = true;
-    yield await new Promise<Uint8Array>(() => {});
-  };
-  cluster.launch(1);
-  for (let ms = 0; ms < 60_000 && !isHanging; ms += 100) {
-    cluster.world.runFor(100);
-    await setImmediate();
-  }
-  assert.ok(isHanging);
-  cluster.world.runFor(600_000);
-  assert.match(outage.errors.get(1) ?? "", /destination is not responding.*etcdutl recover/);
 });

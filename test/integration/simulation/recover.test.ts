@@ -3,8 +3,8 @@ import { test } from "node:test";
 import { silentLogger } from "../../../src/base/log.ts";
 import { PeerError } from "../../../src/io/peer-error.ts";
 import { finish } from "../../../src/io/task.ts";
+import { findObstacle, probeMembers } from "../../../src/recovery/quorum-probe.ts";
 import type { Member } from "../../../src/server/member/member.ts";
-import { findObstacle, probeMembers } from "../../../src/server/recovery/quorum-probe.ts";
 import { localRecordsOf } from "../../../src/storage/data-dir.ts";
 import { Records } from "../../../src/storage/local-record-table.ts";
 import { NO_SNAPSHOT } from "../../../src/storage/wal/read-log.ts";
@@ -194,7 +194,7 @@ test("the only voter needs no recovery, unless the other's removal is not commit
   for (const at of [1, 2]) cluster.kill(at);
   const needed = await runRecover(cluster, 1);
   assert.deepEqual([needed.others[0]?.id, findObstacle(needed, [])], [id, undefined]);
-  assert.match(needed.report.reasons.join(), /the other members may have continued/);
+  assert.match(needed.report.notes.join(), /The other members may have accepted/);
 
   startAlone(cluster, 1);
   cluster.stop(1);
@@ -209,7 +209,7 @@ test("the plan says that the member's data is disputed", async () => {
   const records = localRecordsOf(cluster.diskOf(1), cluster.optionsOf(1));
   records.attach({ clusterId, memberId, lastIndex: 99, durableIndex: () => 1 }, silentLogger);
   records.write(Records.provenance, { copies: [[memberId, 1]], disputes, isLost: false });
-  assert.match((await runRecover(cluster, 1)).doubts.join(), /differed from m2's.*is a copy/);
+  assert.match((await runRecover(cluster, 1)).warnings.join(), /differed from m2's.*is a copy/);
 });
 
 test("a running member, an empty directory and a learner without data are rejected", async () => {

@@ -18,10 +18,7 @@ import { findLeaks, TrackingClock } from "./leaks.ts";
 export type ProcessIo = OpenMemberDeps["io"];
 
 /** What the daemon supplies to a member, apart from its I/O and its options. */
-export type HostDeps = Pick<
-  OpenMemberDeps,
-  "log" | "backupStore" | "openBackups" | "processStats" | "memory"
->;
+export type HostDeps = Pick<OpenMemberDeps, "log" | "backupStore" | "processStats" | "memory">;
 
 export interface NodeObserver {
   /** Called before a process opens its data directory. */

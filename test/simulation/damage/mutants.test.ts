@@ -4,12 +4,12 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Recovery } from "../../../src/server/recovery/offline.ts";
+import { Recovery } from "../../../src/recovery/recovery.ts";
+import { Repair } from "../../../src/server/recovery/in-quarantine.ts";
 import { Backend } from "../../../src/storage/backend.ts";
 import { SegmentReader } from "../../../src/storage/wal/read-log.ts";
 import { Violation } from "../cluster/violation.ts";
 import { replace } from "../mutants/replace.ts";
-import { SimDisk } from "../sim-disk.ts";
 import { DamageSimulation, Rule } from "./simulation.ts";
 
 const MAX_SEEDS = 1000;
@@ -32,26 +32,20 @@ const MUTANTS: readonly (readonly [name: string, rule: string, inject: () => () 
     () => replace(Backend.prototype, "verifyRecordsChecksum", () => () => {}),
   ],
   [
-    "recover calls every result exact",
-    Rule.ExactIsExact,
+    "recover reports no loss",
+    Rule.ReportsLoss,
     () =>
       replace(Recovery.prototype, "plan", (plan) => {
         return function* (this: Recovery) {
           const result = yield* plan.call(this);
-          return { ...result, report: { ...result.report, verdict: "exact" as const } };
+          return { ...result, report: { ...result.report, losses: [], gaps: [], keys: new Map() } };
         };
       }),
   ],
   [
-    "every automatic rebuild fails",
+    "a quarantined member never asks its peers for a snapshot",
     Rule.Returns,
-    () =>
-      replace(SimDisk.prototype, "open", (open) => {
-        return function (this: SimDisk, path, options) {
-          if (path.endsWith("tmp-rebuilt.db")) throw new Error("injected");
-          return open.call(this, path, options);
-        };
-      }),
+    () => replace(Repair.prototype, "start", () => () => {}),
   ],
 ];
 

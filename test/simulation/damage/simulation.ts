@@ -9,18 +9,15 @@ import { CorruptionError } from "../../../src/base/corruption-error.ts";
 import { Job } from "../../../src/base/job.ts";
 import type { Logger } from "../../../src/base/log.ts";
 import { UnusableDataError } from "../../../src/base/unusable-data-error.ts";
+import { hasLosses } from "../../../src/recovery/report.ts";
 import type { Member } from "../../../src/server/member/member.ts";
-import { inspect } from "../../../src/server/recovery/inspect/inspection.ts";
-import { scanPages } from "../../../src/server/recovery/inspect/page-scan.ts";
-import { Records } from "../../../src/storage/local-record-table.ts";
 import { readAppliedIndex } from "../../../src/storage/store.ts";
-import { NO_SNAPSHOT, newestSnapshotsSteps, readLog } from "../../../src/storage/wal/read-log.ts";
-import { scanWal } from "../../../src/storage/wal/scan.ts";
+import { newestSnapshotsSteps, readLog } from "../../../src/storage/wal/read-log.ts";
 import { encodeLeaseRevokeRequest } from "../../../src/wire/generated/messages/rpc-lease.ts";
 import { encodeCompactionRequest } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import { require } from "../cluster/violation.ts";
-import { DATABASE, PAGE_BYTES, readFile, recordsOf } from "../corruption.ts";
+import { DATABASE } from "../corruption.ts";
 import { Rule as JoinRule } from "../features/auto-join.ts";
 import { runRecover } from "../restoring.ts";
 import type { SimDisk } from "../sim-disk.ts";
@@ -39,8 +36,8 @@ import {
 export const Rule = {
   NoLostWrite: "no automatic action loses an acknowledged write that a disk still holds",
   NoWrongData: "no member serves wrong data",
-  ExactIsExact: "recover never calls an inexact result exact",
-  Returns: "a member returns by itself if nothing is lost",
+  ReportsLoss: "recover reports every loss that has left a trace",
+  Returns: "a member returns by itself if its peers can repair it",
 } as const;
 
 const KEYS = Array.from({ length: 12 }, (_, at) => `key-${at.toString(16)}`);
@@ -101,11 +98,10 @@ export class DamageSimulation {
     this.#writeHistory();
     for (const at of this.#numbers) cluster.crash(at);
     const victims = this.#numbers.slice(-1 - random.below(cluster.size));
-    const canRebuild = victims.map((at) => this.#damage(at)).every(Boolean) && victims.length === 1;
+    for (const at of victims) this.#damage(at);
     const hasQuorum = victims.length === 1 && cluster.size > 1;
     const isWalIntact = this.faults.every((fault) => /db-|snap-/.test(fault));
-    const mustReturn = canRebuild || (hasQuorum && (isWalIntact || this.#hasAutoJoin));
-    const isAloneWithDatabase = cluster.size === 1 && cluster.diskOf(1).exists(DATABASE);
+    const mustReturn = hasQuorum && (isWalIntact || this.#hasAutoJoin);
 
     cluster.onFatal = (at, error) => {
       if (!(error instanceof UnusableDataError)) throw error;
@@ -119,14 +115,7 @@ export class DamageSimulation {
       for (const at of victims) this.#launch(at);
     }
     const serving = this.#observe(mustReturn ? HEAL_MS : SETTLE_MS);
-    // A single member that has started on damaged files needs an operator (`recordDoubtfulEnd`).
-    // That does not excuse one that has rebuilt them.
-    const hasRun =
-      isAloneWithDatabase &&
-      !cluster.diskOf(1).exists(`${DATABASE}.corrupted.old`) &&
-      recordsOf(cluster.diskOf(1)).read(Records.doubtfulEnd);
-    require(!mustReturn || hasRun === true || serving.length === cluster.size, Rule.Returns, () =>
-      `${this.faults}`);
+    require(!mustReturn || serving.length === cluster.size, Rule.Returns, () => `${this.faults}`);
     for (const { kind, text } of serving.flatMap(({ events }) => events.list())) {
       if (kind === "repair") this.outcomes.add(text);
     }
@@ -216,14 +205,10 @@ export class DamageSimulation {
 
   // --- The damage
 
-  /** Returns true if the member still has every entry since the first. */
-  #damage(at: number): boolean {
+  #damage(at: number): void {
     const random = this.#random;
     const disk = this.#cluster.diskOf(at);
     const intact = imageOf(disk);
-    const segmentBytes = this.#cluster.optionsOf(at).walSegmentBytes;
-    const wal = Job.runSync(scanWal(disk, WAL, { segmentBytes }));
-    const [root] = Job.runSync(scanPages(DATABASE, { disk, wal, isWellFormed: true })).roots;
     const before = readStrictly(disk)!;
     this.#lastIndexes.set(at, before.lastIndex);
     const image = imageOf(disk);
@@ -251,7 +236,8 @@ export class DamageSimulation {
       if (this.#cluster.size > 1) {
         // Raft promises nothing in this case, so draw another fault.
         writeImage(disk, intact);
-        return this.#damage(at);
+        this.#damage(at);
+        return;
       }
       this.#traceIndex = after.lastIndex;
     }
@@ -261,26 +247,6 @@ export class DamageSimulation {
     // Until its first scrub, the member's sum of checksums includes the corrupted record.
     if (names.some((name) => /db-(bit|page|trunc)|flushes/.test(name)))
       this.#cluster.checks.expectWrongData(at);
-    const isWalIntact = names.every((name) => /^(db|snap)-/.test(name));
-    // An intact database that is older than the log may be an operator's.
-    const mayLookPlaced = names.includes("db-old");
-    // What is left of a database must confirm the rebuild, which takes its last root page.
-    const [old, now] = [intact.get(DATABASE)!, image.get(DATABASE)];
-    const pageOf = (bytes: Buffer, id: number) =>
-      bytes.subarray(id * PAGE_BYTES, (id + 1) * PAGE_BYTES);
-    const rootIds = [
-      0,
-      1,
-      root!.id,
-      ...[...root!.buckets].flatMap(([name, bucket]) => (name === "key" ? [] : bucket.root)),
-    ];
-    const isProvable = now?.length
-      ? root!.index > 0 &&
-        !root!.isCompacting &&
-        rootIds.every((id) => pageOf(now, id).equals(pageOf(old, id)))
-      : !wal.snapshots.at(-1)?.index;
-    const mayBeCut = before.isTorn || wal.mayBeTruncated;
-    return isWalIntact && isProvable && !mayLookPlaced && !mayBeCut && isComplete(disk);
   }
 
   #hasTrace(disk: SimDisk, names: readonly string[], lastIndex: number): boolean {
@@ -362,31 +328,23 @@ export class DamageSimulation {
     for (const other of this.#numbers) cluster.kill(other);
     const plan = await runRecover(cluster, at).catch((error: Error) => error);
     if (plan instanceof Error) {
-      // Nothing ties an outdated database to a WAL that no longer reaches back to it.
-      const isUntied =
-        /different histories/.test(plan.message) &&
-        Job.runSync(inspect(cluster.diskOf(at), cluster.optionsOf(at))).database.isOutdated;
-      if (!isUntied && !/no data left|pass --name|never caught up/.test(plan.message)) throw plan;
+      if (!/no data left|pass --name|never caught up/.test(plan.message)) throw plan;
       this.outcomes.add(`recover refused: ${plan.message}`);
       return;
     }
     const { report, revision } = plan;
-    this.outcomes.add(`recover: ${report.verdict}`);
+    this.outcomes.add(hasLosses(report) ? "recover: losses found" : "recover: no loss found");
     // The other hosts keep their data, and a recovery without a WAL may choose new IDs.
     cluster.checks.allow(JoinRule.OneCluster, "an operator has recovered the cluster");
     const member = cluster.start(at);
     assert.ok(cluster.awaitReady(), "the recovered member does not serve");
-    // A survivor is never exact, but if that is the only doubt, it must have all of its own log.
-    const hasNoOtherDoubt = report.reasons.every((reason) =>
-      reason.startsWith("the other members"),
-    );
-    if (report.verdict !== "exact" && !hasNoOtherDoubt) return;
+    if (hasLosses(report)) return;
     // A follower's log may lack the last acknowledged entries without any damage.
     const required = this.#revisionAt(
       Math.min(this.#traceIndex, this.#lastIndexes.get(at) ?? report.index),
     );
-    require(revision >= required, Rule.ExactIsExact, () => `revision ${revision} of ${required}`);
-    this.#compare(member, revision, Rule.ExactIsExact);
+    require(revision >= required, Rule.ReportsLoss, () => `revision ${revision} of ${required}`);
+    this.#compare(member, revision, Rule.ReportsLoss);
   }
 }
 
@@ -395,23 +353,11 @@ function readStrictly(disk: SimDisk) {
   try {
     const snapshot = Job.runSync(newestSnapshotsSteps(disk, WAL)).at(-1);
     if (snapshot === undefined) return undefined;
-    const { contents, tail } = readLog(disk, WAL, snapshot);
+    const { contents } = readLog(disk, WAL, snapshot);
     const { lastIndex, hardState } = contents;
-    const bytes = readFile(disk, `${WAL}/${tail.segment.name}`);
-    const isTorn = bytes.findLastIndex((byte) => byte !== 0) >= tail.offset;
-    return { lastIndex, isTorn, end: `${lastIndex} ${hardState?.term} ${hardState?.vote}` };
+    return { lastIndex, end: `${lastIndex} ${hardState?.term} ${hardState?.vote}` };
   } catch (error) {
     if (error instanceof UnusableDataError) return undefined;
     throw error;
-  }
-}
-
-/** True if the log has neither been purged nor been replaced with a leader's snapshot. */
-function isComplete(disk: SimDisk): boolean {
-  try {
-    const { entries, snapshots } = readLog(disk, WAL, NO_SNAPSHOT).contents;
-    return snapshots.every(({ index, term }) => index === 0 || entries[index - 1]?.term === term);
-  } catch {
-    return false;
   }
 }

@@ -138,7 +138,7 @@ export class ArchiveFeature implements Feature {
   }
 
   depsFor(_: SimNode, io: Io): Partial<HostDeps> {
-    return { backupStore: this.bucket.storeFor(io), openBackups: async () => this.bucket };
+    return { backupStore: this.bucket.storeFor(io) };
   }
 
   opened(node: SimNode): void {

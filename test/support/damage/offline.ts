@@ -10,7 +10,8 @@ import {
   Recovery,
   type RecoveryOptions,
   type RecoveryPlan,
-} from "../../../src/server/recovery/offline.ts";
+} from "../../../src/recovery/recovery.ts";
+import { hasLosses } from "../../../src/recovery/report.ts";
 import { FileRecords } from "../../../src/state/mvcc/file-records.ts";
 import { openDatabase } from "../../../src/storage/backup/backup.ts";
 import { decodeKeyValue } from "../../../src/wire/generated/messages/kv.ts";
@@ -79,9 +80,7 @@ export async function fuzzOnce(
     },
   );
   if (typeof result === "string") return `${isCut ? "cut" : "mutated"}: ${result}`;
-  const { report, found, revision } = result;
-  if (report.verdict === "exact")
-    assert.deepEqual(writer.wrongKeys(found, revision, revision), [], "it is not exact");
+  const { report, found } = result;
   if (isCut) assert.deepEqual(writer.unreportedKeys(found, durable, report), []);
   // A gap excuses any loss, so there is also a floor. A cut harms only rewritten pages.
   const lost = isCut ? writer.wrongKeys(found, durable) : [];
@@ -90,15 +89,13 @@ export async function fuzzOnce(
   const accounted = Math.min(writer.revision, report.gaps.at(-1)?.to ?? 0);
   if (isCut && accounted > durable)
     assert.deepEqual(writer.unreportedKeys(found, accounted, report), []);
-  assert.ok(
-    report.isAuthEnabled || (!isCut && report.verdict === "inexact"),
-    "the cluster is silently open",
-  );
-  if (!isCut) return `mutated: ${report.verdict}`;
+  assert.ok(report.isAuthEnabled || (!isCut && hasLosses(report)), "the cluster is silently open");
+  const finding = hasLosses(report) ? "losses found" : "no loss found";
+  if (!isCut) return `mutated: ${finding}`;
   const isSpared = (suffix: string): boolean =>
     [...image].every(
       ([name, file]) => !name.endsWith(suffix) || file.equals(images.at(-1)!.get(name)!),
     );
   const spared = isSpared(".wal") ? "WAL" : isSpared("/db") ? "database" : "no file";
-  return `cut, ${spared} spared: ${report.verdict}`;
+  return `cut, ${spared} spared: ${finding}`;
 }

@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { cpSync, existsSync, mkdirSync, readdirSync, rmSync, writeFileSync } from "node:fs";
+import { existsSync, mkdirSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { NodeDisk } from "../../../src/io/node-disk.ts";
@@ -25,8 +25,6 @@ export interface Past {
   readonly firstOwn: number;
   /** What a restore of an earlier image creates. */
   readonly restored: Image;
-  /** The destination of continuous backup. An earlier copy of it has the suffix ".old". */
-  readonly backupDir: string;
 }
 
 /** `etcd` is the first server. The others are the same, or Quorate. */
@@ -72,7 +70,6 @@ export async function createPast(root: string, etcd: string, random: SimRandom):
       etcdutl("recover", "--yes");
       steps.push(event);
     }
-    if (round === 2) cpSync(backupDir, `${backupDir}.old`, { recursive: true });
     const program = round < migration ? etcd : OUR_ETCD;
     const flags = [
       ...FAST_FLAGS,
@@ -101,7 +98,7 @@ export async function createPast(root: string, etcd: string, random: SimRandom):
     images.push(readImage(new NodeDisk(), dataDir));
   }
   restore();
-  return { steps, images, firstOwn, restored: readImage(new NodeDisk(), dataDir), backupDir };
+  return { steps, images, firstOwn, restored: readImage(new NodeDisk(), dataDir) };
 }
 
 async function work(

@@ -3,6 +3,7 @@
 
 import { resolve } from "node:path/posix";
 import { STEP_US, type Steps } from "../../../base/job.ts";
+import { maxOf } from "../../../base/lists.ts";
 import type { Disk, File } from "../../../io/io.ts";
 import { fileSizeBytes } from "../../../io/io.ts";
 import { Members } from "../../../state/members.ts";
@@ -24,13 +25,7 @@ import { readHintField } from "../../../storage/store.ts";
 import { verifySteps } from "../../../storage/verify.ts";
 import { NO_SNAPSHOT, type WalSnapshot } from "../../../storage/wal/read-log.ts";
 import type { WalEntry } from "../../../storage/wal/record.ts";
-import {
-  readEntries,
-  scanWal,
-  termAt,
-  UNREADABLE,
-  type WalScan,
-} from "../../../storage/wal/scan.ts";
+import { readEntries, scanWal, UNREADABLE, type WalScan } from "../../../storage/wal/scan.ts";
 import { hasWal } from "../../../storage/wal/segment.ts";
 import { decodeMetadata } from "../../../wire/generated/messages/etcdserver.ts";
 import { EntryType } from "../../../wire/generated/messages/raft.ts";
@@ -47,21 +42,6 @@ import { type PageScan, scanPages } from "./page-scan.ts";
  */
 const BLANK_PAGES = 8;
 
-/** The files that are inspected, temporary or mere caches, relative to `member/`. */
-const KNOWN_FILES = [
-  /^(snap|wal|quorate-(backup|events|index-\w+)|recovery-report\.txt)$|lost\+found$/,
-  // quorate-lost-entries.tmp is excluded, because a failed write of that record may hide a loss.
-  /(?<!lost-entries)\.tmp$/,
-  /^snap\/(db(\.corrupted(\.old)?)?$|tmp|db\.tmp)/,
-  /^(snap|wal)\/[0-9a-f]{16}-[0-9a-f]{16}\.\1(\.broken)?$/,
-];
-
-/** Where in a log a state or a local record is from. See `Backend.requestId`. */
-export interface Position {
-  readonly index: number;
-  readonly requestId?: number | undefined;
-}
-
 /** The state that one of a database file's two meta pages describes. */
 export interface Commit {
   readonly path: string;
@@ -72,10 +52,7 @@ export interface Commit {
   readonly term: number;
   /** False if etcd wrote this state, in which case only its structure can be verified. */
   readonly hasChecksums: boolean;
-  /** False if the root page is lost, or is left over from an earlier commit. */
-  readonly hasRoot: boolean;
   readonly hasKeys: boolean;
-  readonly position: Position;
   /** Reliable only if the commit passes `verifyCommit`. */
   readonly membership: V2Membership | undefined;
 }
@@ -87,23 +64,18 @@ export interface Inspection {
   readonly ids: { readonly memberId: bigint; readonly clusterId: bigint } | undefined;
   readonly wal: WalScan;
   readonly database: {
-    /** `db`, or a file that was set aside if only that has any data. */
+    /** `db`, or `db.corrupted` if only that has any data. */
     readonly path: string;
     readonly exists: boolean;
     readonly isSetAside: boolean;
-    /** True if another database has been created since this one was set aside. */
-    readonly isLeftover: boolean;
     /** True if the WAL's newest snapshot is ahead of it. */
     readonly isOutdated: boolean;
     /** Those with a valid meta page, newest first. */
     readonly commits: readonly Commit[];
     /** Why the newest commit fails verification. Undefined for a missing or empty file. */
     readonly corruption: string | undefined;
-    /** Computed from the newest commit's keys and values, if its tree is well-formed. */
-    readonly checksum: number | undefined;
   };
-  readonly options: DataDirOptions &
-    Partial<Pick<MemberOptions, "maxLearners" | "walSegmentBytes">>;
+  readonly options: DataDirOptions & Partial<Pick<MemberOptions, "maxLearners">>;
   readonly hasWal: boolean;
   /** True if the member has two directories, and one of them is empty. */
   readonly mayBeUnmounted: boolean;
@@ -112,8 +84,6 @@ export interface Inspection {
   readonly received: Commit | undefined;
   /** The highest index that the database or the WAL shows to be committed. */
   readonly committedIndex: number;
-  /** The last entry that no leader can overwrite, according to the WAL alone. */
-  readonly settledIndex: number;
   /** The best available membership at the end of the log. Names and URLs may be empty. */
   readonly members: V2Membership["members"];
   /** The membership changes and v2 requests after the newest snapshot. */
@@ -123,63 +93,47 @@ export interface Inspection {
   /** Undefined if the database is usable. */
   readonly pages: PageScan | undefined;
   readonly snapFile: ReturnType<typeof lastSnapFile>;
-  /** True if there is a WAL in the default location, although --wal-dir names another. */
-  readonly hasOtherWal: boolean;
-  /** A file that may show later writes, but is not read, such as an earlier repair's database. */
-  readonly unknownFile: string | undefined;
   /** The last committed entry in the `*.wal.broken` files, which etcd leaves when it truncates. */
-  readonly dropped: { readonly index: number; readonly term: number };
-  /** The last entry in those files: Infinity if none is readable, and 0 without such files. */
-  readonly truncatedIndex: number;
+  readonly droppedIndex: number;
   readonly records: OwnRecords;
 }
 
 /** The local records that have the WAL's IDs. */
 interface OwnRecords {
-  /** True if there are also records with other IDs. */
-  readonly hasForeign: boolean;
-  /** What the member had applied when it wrote each record. */
-  readonly stamps: readonly Position[];
+  /** The last entry that the member had applied when it wrote any of them, or 0. */
+  readonly appliedIndex: number;
+  /** An entry that the member is known to have had, or 0. See lost-entries.ts. */
   readonly acknowledgedIndex: number;
-  readonly hasDoubtfulEnd: boolean;
   readonly restored: { readonly index: number; readonly revision: number } | undefined;
-  /** Empty if backups are configured, but none is recorded. */
+  /** The location of the last automatic backup. */
   readonly lastBackup: string | undefined;
-  readonly destination: string | undefined;
-  /** Set with continuous backup. */
-  readonly timeline: string | undefined;
 }
 
 function* inspectDatabase(disk: Disk, path: string, unreadable: Map<string, Set<number>>) {
   const commits = readCommits(disk, path);
-  const { problem, checksum } = commits[0] ? yield* verifyCommit(disk, commits[0]) : {};
-  let corruption = problem;
+  let corruption = commits[0] && (yield* verifyCommit(disk, commits[0]));
   if (commits.length === 0 && !isBlank(disk, path))
     corruption = "both meta pages are corrupted (invalid database)";
   const [badOffset] = unreadable.get(path) ?? [];
   if (badOffset !== undefined) corruption = `${UNREADABLE} at offset ${badOffset}`;
-  return { path, exists: disk.exists(path), commits, corruption, checksum };
+  return { path, exists: disk.exists(path), commits, corruption };
 }
 
 /** Any file may be missing. `file` takes the place of the database. @throws an I/O error */
 export function* inspect(
   realDisk: Disk,
   options: Inspection["options"],
-  { records, file }: { readonly records?: LocalRecords; readonly file?: string } = {},
+  { file }: { readonly file?: string } = {},
 ): Steps<Inspection> {
   const paths = memberPaths(options);
   const unreadable = new Map<string, Set<number>>();
   const disk = skippingBadBlocks(realDisk, unreadable);
-  const setAside = [paths.corrupted, paths.replaced].filter((one) => disk.exists(one));
-  const isSetAside = setAside.length > 0 && isBlank(disk, paths.database);
-  const withData = setAside.filter((one) => !isBlank(disk, one));
-  const path = file ?? (isSetAside ? (withData[0] ?? paths.corrupted) : paths.database);
-  const isLeftover = isSetAside && (path === paths.replaced || disk.exists(paths.database));
+  const isSetAside = disk.exists(paths.corrupted) && isBlank(disk, paths.database);
+  const path = file ?? (isSetAside ? paths.corrupted : paths.database);
   const database = yield* inspectDatabase(disk, path, unreadable);
   const [newest] = database.commits;
   const appliedIndex = lastAppliedIndex(database.commits);
-  const segmentBytes = options.walSegmentBytes;
-  const wal = yield* scanWal(disk, paths.wal, { appliedIndex, unreadable, segmentBytes });
+  const wal = yield* scanWal(disk, paths.wal, { appliedIndex, unreadable });
   const metadata = unlessDamaged(() => wal.metadata && decodeMetadata(wal.metadata));
   const snapshot = wal.snapshots.at(-1) ?? NO_SNAPSHOT;
   // Before etcd 3.5, a restore produced a database with keys but without an applied index.
@@ -194,11 +148,9 @@ export function* inspect(
   }
   const members = latestMembers({ disk, options, wal, entries }, verified);
   const commit = wal.hardState?.commit ?? 0;
-  const changeIndex = entries.findLast(({ type }) => type !== EntryType.EntryNormal)?.index ?? 0;
   const hasLog = hasWal(disk, paths.wal);
   const names = disk.isDirectory(paths.snap) ? disk.list(paths.snap) : [];
   const broken = yield* scanWal(disk, paths.wal, { suffix: ".broken" });
-  const droppedIndex = broken.hardState?.commit ?? 0;
   const log = { snapshot, lastIndex: wal.lastIndex };
   // A startup has already checked the v2 store if Quorate has applied entries to the database.
   const isMigrated = database.commits.some((one) => one.hasChecksums && one.appliedIndex);
@@ -208,7 +160,7 @@ export function* inspect(
     disk,
     ids,
     wal,
-    database: { ...database, isSetAside, isLeftover, isOutdated },
+    database: { ...database, isSetAside, isOutdated },
     entries,
     v2Keys: isMigrated ? [] : findV2Keys(unlessDamaged(readDump), entries),
     options,
@@ -221,38 +173,15 @@ export function* inspect(
       isHalfRestored(disk, options, newest, newest.membership?.members.length ?? 0, log),
     received: readCommits(disk, `${paths.snap}/${snapshotDbFileName(snapshot.index)}`)[0],
     committedIndex: Math.max(appliedIndex, commit),
-    settledIndex: members.length === 1 && changeIndex <= commit ? wal.lastIndex : commit,
     members: members.length > 0 ? members : (newest?.membership?.members ?? []),
     pages:
       verified && !isSetAside
         ? undefined
         : yield* scanPages(path, { disk, wal, isWellFormed: false }),
     snapFile: lastSnapFile(disk, options),
-    hasOtherWal: hasOtherLog(disk, options),
-    unknownFile: withData.find((one) => one !== path) ?? findUnknownFile(disk, options, wal),
-    dropped: { index: droppedIndex, term: termAt(broken, droppedIndex) ?? Infinity },
-    truncatedIndex: broken.lastIndex || (broken.holes.length > 0 ? Infinity : 0),
-    records: readOwnRecords(records ?? localRecordsOf(realDisk, options), ids, wal),
+    droppedIndex: broken.hardState?.commit ?? 0,
+    records: readOwnRecords(localRecordsOf(realDisk, options), ids, wal),
   };
-}
-
-function findUnknownFile(
-  disk: Disk,
-  options: DataDirOptions,
-  { lastIndex }: WalScan,
-): string | undefined {
-  const { member, snap, wal } = memberPaths(options);
-  const records = localRecordsOf(disk, options);
-  const list = (path: string, prefix: string): string[] =>
-    disk.isDirectory(path) ? disk.list(path).map((name) => prefix + name) : [];
-  return [...list(member, ""), ...list(snap, "snap/"), ...list(wal, "wal/")].find((name) => {
-    const receivedIndex = Number(`0x${/^snap\/(\w+)\.snap\.db$/.exec(name)?.[1]}`);
-    return !(
-      KNOWN_FILES.some((pattern) => pattern.test(name)) ||
-      ALL_RECORDS.some((one) => one.fileName === name && records.inspect(one).kind === "valid") ||
-      receivedIndex <= lastIndex
-    );
-  });
 }
 
 function hasOtherLog(disk: Disk, options: DataDirOptions): boolean {
@@ -306,14 +235,10 @@ function readCommit(file: File, meta: Meta): Omit<Commit, "path" | "meta"> {
   const numberAt = (key: Uint8Array): number | undefined =>
     unlessDamaged(() => readUint64(records.get(Bucket.meta, key) ?? new Uint8Array(8)));
   const index = numberAt(MetaKey.consistentIndex);
-  const hint = (field: Parameters<typeof readHintField>[1]): number | undefined =>
-    hasChecksums(view) ? unlessDamaged(() => readHintField(view, field)) : undefined;
   // Quorate stores the index twice, so a flipped bit cannot pass for evidence of lost entries.
-  const isCredible = !hasChecksums(view) || index === hint("appliedIndex");
-  const txid = hasChecksums(view) ? hint("txid") : meta.txid;
+  const isCredible =
+    !hasChecksums(view) || index === unlessDamaged(() => readHintField(view, "appliedIndex"));
   return {
-    hasRoot: isCredible && Boolean(index) && (txid ?? 0) >= meta.txid,
-    position: { index: index ?? 0, requestId: isCredible ? hint("requestId") : undefined },
     appliedIndex: isCredible ? index : undefined,
     term: numberAt(MetaKey.term) ?? 0,
     hasChecksums:
@@ -333,25 +258,18 @@ function readCommit(file: File, meta: Meta): Omit<Commit, "path" | "meta"> {
 }
 
 /** Reads all pages of a commit, and returns the first problem. @throws an I/O error */
-export function* verifyCommit(
-  disk: Disk,
-  { path, meta }: Commit,
-): Steps<{ problem?: string | undefined; checksum?: number }> {
+export function* verifyCommit(disk: Disk, { path, meta }: Commit): Steps<string | undefined> {
   const file = disk.open(path, { mode: "read" });
   try {
     if (meta.pageCount * meta.pageSize > file.sizeBytes()) {
       const size = `${file.sizeBytes()} bytes, but has ${meta.pageCount} pages`;
-      return { problem: `the file is truncated to ${size}` };
+      return `the file is truncated to ${size}`;
     }
     const steps = verifySteps(file, View.open(file, meta), { maxProblems: 1 });
     for (;;) {
       const step = unlessDamaged(() => steps.next());
-      if (step === undefined) return { problem: "a page is malformed" };
-      if (step.done === true) {
-        const [problem] = step.value.problems;
-        const isWhole = problem === undefined || problem.startsWith("checksum mismatch");
-        return isWhole ? { problem, checksum: step.value.sums.records } : { problem };
-      }
+      if (step === undefined) return "a page is malformed";
+      if (step.done === true) return step.value.problems[0];
       yield STEP_US;
     }
   } finally {
@@ -402,16 +320,13 @@ function readOwnRecords(records: LocalRecords, ids: Inspection["ids"], wal: WalS
   );
   const read = <Value>(record: LocalRecord<Value>) =>
     own.includes(record) ? records.read(record) : undefined;
-  const destination = records.read(Records.destination);
-  const files = own.map((record) => records.inspect(record));
+  const indexes = own
+    .map((record) => records.inspect(record))
+    .map((file) => (file.kind === "valid" ? (file.stamp?.index ?? 0) : 0));
   return {
-    hasForeign: own.length < all.length,
-    stamps: files.flatMap((file) => (file.kind === "valid" && file.stamp) || []),
+    appliedIndex: maxOf(indexes, 0),
     acknowledgedIndex: read(Records.lostEntries) ?? 0,
-    hasDoubtfulEnd: read(Records.doubtfulEnd) === true,
     restored: read(Records.restored),
-    lastBackup: read(Records.lastBackup) ?? (destination && ""),
-    destination,
-    timeline: read(Records.timeline),
+    lastBackup: read(Records.lastBackup),
   };
 }

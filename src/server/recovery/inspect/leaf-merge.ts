@@ -3,7 +3,7 @@
 // A leaf had every record of its span when it was written. So nothing is missing within a span, and
 // a record that another leaf has there, but this one lacks, was deleted by compaction. The part of
 // a span after the leaf's last record is less certain, because it comes from a branch that may have
-// been written for a later version of the leaf. rebuild/redo.ts checks that against the WAL.
+// been written for a later version of the leaf. src/recovery/redo.ts checks that against the WAL.
 
 import { type Page, readHeader } from "../../../storage/bolt/page.ts";
 import { TOMBSTONE_KEY_BYTES } from "../../../storage/schema.ts";
@@ -25,7 +25,7 @@ export interface RecordCopy extends Revision {
   readonly key: Uint8Array;
   readonly value: Uint8Array;
   readonly lease: bigint;
-  readonly standing: Leaf["standing"];
+  readonly reachability: Leaf["reachability"];
   readonly isVerified: boolean;
   /** True if it extends into a page that nothing shows to belong to this leaf. */
   mayBeTorn: boolean;
@@ -177,7 +177,7 @@ function readRecord(leaf: Leaf, page: Page, at: number): RecordCopy | undefined 
     key,
     value,
     lease,
-    standing: leaf.standing,
+    reachability: leaf.reachability,
     isVerified: leaf.isVerified === true,
     mayBeTorn: false,
     looksTorn: false,

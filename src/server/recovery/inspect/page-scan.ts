@@ -50,7 +50,7 @@ export interface Leaf extends Revision {
    *   recent    reachable from a branch that was written after the compacted revision
    *   free      of any age
    */
-  standing: "current" | "recent" | "free";
+  reachability: "current" | "recent" | "free";
   /** True if it is from an intact copy of the database. */
   readonly isVerified?: boolean;
 }
@@ -64,8 +64,6 @@ interface Branch extends Revision {
 export interface PageScan {
   /** Newest first, except that the root of an intact last commit precedes any later ones. */
   readonly roots: readonly Root[];
-  /** The highest index in any root, including those that seem to predate a restore. */
-  readonly maxIndex: number;
   readonly isWellFormed: boolean;
   leaves: Leaf[];
   /** The last revision in the newest root's tree, or undefined if that leaf is lost. */
@@ -133,7 +131,7 @@ interface ScanOptions {
 export function* scanPages(path: string, options: ScanOptions): Steps<PageScan> {
   const { disk, isWellFormed, wal, onProgress } = options;
   if (!disk.exists(path))
-    return { roots: [], maxIndex: 0, leaves: [], isWellFormed: false, treeRevision: undefined };
+    return { roots: [], leaves: [], isWellFormed: false, treeRevision: undefined };
   const file = withFile(disk, path, (source) => new PageFile(disk, source));
   const forest = new Forest();
   const committed = withFile(disk, path, readValidMetas).map(({ root }) => root);
@@ -163,8 +161,7 @@ export function* scanPages(path: string, options: ScanOptions): Steps<PageScan> 
   );
   // The check also passes if the meta page points at a leaf that is no root.
   const hasIntactRoot = roots.some((root) => isIntact(root) === 1);
-  const maxIndex = found.reduce((max, { index }) => Math.max(max, index), 0);
-  return { roots, maxIndex, ...forest.classify(file, roots, hasIntactRoot) };
+  return { roots, ...forest.classify(file, roots, hasIntactRoot) };
 }
 
 /**
@@ -208,7 +205,7 @@ class Forest {
         page: id || page,
         lastMain,
         end: undefined,
-        standing: "free",
+        reachability: "free",
       });
     } else if (valid.length === page.count && isAscending(valid)) {
       const children = valid.map((key, at) => ({
@@ -220,11 +217,7 @@ class Forest {
     }
   }
 
-  classify(
-    file: PageFile,
-    roots: readonly Root[],
-    isWellFormed: boolean,
-  ): Omit<PageScan, "roots" | "maxIndex"> {
+  classify(file: PageFile, roots: readonly Root[], isWellFormed: boolean): Omit<PageScan, "roots"> {
     const [newest] = roots;
     const compacted = newest?.compactRevision ?? 0;
     const bucket = newest?.buckets.get(Bucket.key);
@@ -263,7 +256,7 @@ class Forest {
         page: undefined,
         lastMain: 0,
         end,
-        standing: "current",
+        reachability: "current",
       });
       if (isWellFormed && last !== undefined) last.end = afterCompacted;
     }
@@ -281,7 +274,7 @@ class Forest {
     }
     // An intact file also has earlier leaves, if its oldest keys were deleted long ago.
     const earlier = [...this.#leaves.values()].filter((leaf) => leaf.lastMain < top.main);
-    if (looksIntact) return earlier.every(({ standing }) => standing === "free");
+    if (looksIntact) return earlier.every(({ reachability }) => reachability === "free");
     return "children" in top && earlier.every(({ end }) => end === undefined);
   }
 
@@ -304,13 +297,13 @@ class Forest {
     }
   }
 
-  #mark(tops: readonly (Leaf | Branch | undefined)[], standing: Leaf["standing"]): void {
+  #mark(tops: readonly (Leaf | Branch | undefined)[], reachability: Leaf["reachability"]): void {
     // The iteration also visits what is added meanwhile.
     const nodes = new Set(tops);
     for (const node of nodes) {
       if (node === undefined) continue;
       if ("children" in node) for (const link of node.children) nodes.add(this.#childOf(link));
-      else node.standing = standing;
+      else node.reachability = reachability;
     }
   }
 }

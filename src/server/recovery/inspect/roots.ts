@@ -40,7 +40,6 @@ export interface Root {
   readonly index: number;
   readonly term: number;
   readonly compactRevision: number;
-  readonly isCompacting: boolean;
   /** See `Backend.requestId`. */
   readonly requestId: number;
   /** Counts the changes to users and roles, or is 0 if it is unreadable. */
@@ -131,7 +130,6 @@ export function readRoot(pages: Pages, page: Page): Root {
     // etcd 3.4 does not update a term that a later version has stored.
     term: version && latin1(version).startsWith("3.4") ? 0 : numberAt(MetaKey.term),
     compactRevision,
-    isCompacting: compactRevision > finishedRevision,
     requestId: unlessDamaged(() => requestIdIn(valueIn(meta, MetaKey.commitHint), index)) ?? 0,
     authRevision: numberAt(AuthKey.revision, readBucket({ pages, buckets }, Bucket.auth)),
     hasChecksums:
@@ -164,19 +162,13 @@ export function isAuthEnabledIn(root: Root): boolean | undefined {
   return value && value[0] === 1;
 }
 
-/**
- * Returns the stored checksum of the records, if the other buckets match theirs.
- * @param substitute returns the entries to verify in place of a bucket's own, if any
- */
-export function verifiedRecordsChecksum(
-  root: Root,
-  substitute?: (name: SmallBucket) => BucketContents["entries"] | undefined,
-): number | undefined {
+/** Returns the stored checksum of the records, if the other buckets match theirs. */
+export function verifiedRecordsChecksum(root: Root): number | undefined {
   const stored = valueIn(readBucket(root, Bucket.meta), MetaKey.checksums);
   if (stored?.length !== 8) return undefined;
   const sums = { records: 0, metadata: 0 };
   for (const name of SMALL_BUCKETS) {
-    for (const [key, value] of substitute?.(name) ?? readBucket(root, name).entries) {
+    for (const [key, value] of readBucket(root, name).entries) {
       addEntry(sums, /* sign */ 1, name, Buffer.concat([key, value]), 0, key.length, value.length);
     }
   }

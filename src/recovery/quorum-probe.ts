@@ -1,14 +1,14 @@
 // Finds out, without a running member, whether the other members of a cluster have a quorum. It
 // uses only requests that etcd's peer port serves too, and that need no user's credentials.
 
-import type { Network, PeerResponse } from "../../io/io.ts";
-import { PeerError } from "../../io/peer-error.ts";
-import { all, attempt, type Task } from "../../io/task.ts";
-import { quorumOf } from "../../raft/quorum.ts";
-import { idText, type MemberRecord } from "../../state/members.ts";
-import { NO_DATA_TEXT } from "../auto-join/protocol.ts";
-import { errorTextOf, queryPeer } from "../peer-http.ts";
-import type { RecoveryPlan } from "./offline.ts";
+import type { Network, PeerResponse } from "../io/io.ts";
+import { PeerError } from "../io/peer-error.ts";
+import { all, attempt, type Task } from "../io/task.ts";
+import { quorumOf } from "../raft/quorum.ts";
+import { NO_DATA_TEXT } from "../server/auto-join/protocol.ts";
+import { errorTextOf, queryPeer } from "../server/peer-http.ts";
+import { idText, type MemberRecord } from "../state/members.ts";
+import type { RecoveryPlan } from "./recovery.ts";
 
 /** Allows for a TLS handshake between regions. */
 const CONNECT_TIMEOUT_MS = 3000;
@@ -83,7 +83,7 @@ export function findObstacle(
 ): string | undefined {
   if (isNeedless)
     return "this member is the only voter and is intact, so it needs no recovery; start it again";
-  const canVote = !["replace", "recover", "mount", "rebuild"].includes(diagnosis.action);
+  const canVote = !["replace", "recover", "mount"].includes(diagnosis.action);
   const remedy = canVote ? "start this member again" : 'use "etcdctl member replace"';
   if (probed.some(({ state }) => state === "quorum")) {
     return `the cluster has a working quorum; ${remedy}, or fence the others first`;

@@ -4,7 +4,7 @@
 // A bump is not a log entry, so every entry must be applied first, and no later member may replay
 // the old log. The recovery therefore takes the form of a snapshot from a leader:
 //
-//   plan         inspect ─► rebuild into a scratch database ─► remove the others ─► bump
+//   plan         inspect ─► build a scratch database (rebuild.ts) ─► remove the others ─► bump
 //   carry out    copy the old data ─► write <index>.snap.db and the .snap file
 //                  ─► replace the WAL with that snapshot ─► rename <index>.snap.db to db
 //
@@ -14,52 +14,48 @@
 //
 // The cluster keeps its ID, so the old members are told that they were removed, and exit.
 
-import { countOf, listOf } from "../../base/english.ts";
-import { ETCD_VERSION } from "../../base/etcd-version.ts";
-import { silentLogger } from "../../base/log.ts";
-import { type File, removeQuietly } from "../../io/io.ts";
-import { finish, runInSlices, type Task } from "../../io/task.ts";
-import { Alarms } from "../../state/alarms.ts";
-import { encodeConfState, idText, type MemberRecord, Members } from "../../state/members.ts";
-import type { Backend } from "../../storage/backend.ts";
-import { copyBackup } from "../../storage/backup/backup.ts";
-import { startAtRevision } from "../../storage/backup/restore.ts";
+import { countOf, listOf } from "../base/english.ts";
+import { ETCD_VERSION } from "../base/etcd-version.ts";
+import { silentLogger } from "../base/log.ts";
+import { type File, removeQuietly } from "../io/io.ts";
+import { finish, runInSlices, type Task } from "../io/task.ts";
+import { EvictedData } from "../server/auto-join/evicted-data.ts";
+import { catchError } from "../server/backup/backup-store.ts";
+import { NO_CONF_STATE } from "../server/backup/replayer.ts";
+import { writeSnapshot as writeSnapshotFile } from "../server/backup/snapshot-file.ts";
+import { clusterIdOf, memberIdOf } from "../server/cluster/identity.ts";
+import { recordForcedIncarnation } from "../server/cluster/incarnation.ts";
+import { confChangeOf } from "../server/conf-change.ts";
+import { unlessDamaged } from "../server/recovery/inspect/damaged-reads.ts";
+import { type Inspection, inspect } from "../server/recovery/inspect/inspection.ts";
+import { type Plan, planFor } from "../server/recovery/plan.ts";
+import { membersFromWal } from "../server/snapshots/logged-members.ts";
+import { V2DataError } from "../server/snapshots/v2-data.ts";
+import { Alarms } from "../state/alarms.ts";
+import { encodeConfState, idText, type MemberRecord, Members } from "../state/members.ts";
+import type { Backend } from "../storage/backend.ts";
+import { copyBackup } from "../storage/backup/backup.ts";
+import { startAtRevision } from "../storage/backup/restore.ts";
 import {
   type DataDirOptions,
   localRecordsOf,
   makeDirectoryDurably,
   memberPaths,
-} from "../../storage/data-dir.ts";
-import { Records } from "../../storage/local-record-table.ts";
-import { LocalRecords } from "../../storage/local-records.ts";
-import {
-  parseSnapName,
-  snapshotDbFileName,
-  writeSnapshot,
-} from "../../storage/snapshot/snapshots.ts";
-import type { V2Membership } from "../../storage/snapshot/v2-store.ts";
-import { replaceWal } from "../../storage/wal/replace.ts";
-import { reachFrom } from "../../storage/wal/scan.ts";
-import { encodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
-import { type AlarmMember, AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
-import { displayName } from "../../wire/health-report.ts";
-import { EvictedData } from "../auto-join/evicted-data.ts";
-import { catchError } from "../backup/backup-store.ts";
-import { NO_CONF_STATE } from "../backup/replayer.ts";
-import { writeSnapshot as writeSnapshotFile } from "../backup/snapshot-file.ts";
-import { clusterIdOf, memberIdOf } from "../cluster/identity.ts";
-import { recordForcedIncarnation } from "../cluster/incarnation.ts";
-import { membersFromWal } from "../snapshots/logged-members.ts";
-import { V2DataError } from "../snapshots/v2-data.ts";
-import { unlessDamaged } from "./inspect/damaged-reads.ts";
-import { type Inspection, inspect } from "./inspect/inspection.ts";
-import { findStrayFile, isForeign, type Plan, planFor, uncommittedRemovals } from "./judge/plan.ts";
-import { CONFIRMED, judge } from "./judge/verdict.ts";
+} from "../storage/data-dir.ts";
+import { Records } from "../storage/local-record-table.ts";
+import type { LocalRecords } from "../storage/local-records.ts";
+import { parseSnapName, snapshotDbFileName, writeSnapshot } from "../storage/snapshot/snapshots.ts";
+import type { V2Membership } from "../storage/snapshot/v2-store.ts";
+import { replaceWal } from "../storage/wal/replace.ts";
+import { reachFrom } from "../storage/wal/scan.ts";
+import { encodeMetadata } from "../wire/generated/messages/etcdserver.ts";
+import { ConfChangeType, EntryType } from "../wire/generated/messages/raft.ts";
+import { type AlarmMember, AlarmType } from "../wire/generated/messages/rpc-maintenance.ts";
+import { displayName } from "../wire/health-report.ts";
 import { copyMemberData, oldDataPath, partialCopyPath } from "./old-data.ts";
-import { rebuild } from "./rebuild/rebuild.ts";
-import { otherHistoryError } from "./rebuild/salvage.ts";
-import { commit, currentRevision, type RebuildDeps, withBackend } from "./rebuild/scratch.ts";
-import { type RecoveryReport, reportOn } from "./report.ts";
+import { rebuild } from "./rebuild.ts";
+import { hasLosses, type RecoveryReport, reportOn } from "./report.ts";
+import { commit, currentRevision, type RebuildDeps, withBackend } from "./scratch.ts";
 
 /**
  * The old cluster may have held elections that this member missed. Clients such as Patroni reject a
@@ -73,7 +69,7 @@ export interface RecoveryOptions extends DataDirOptions {
   readonly bumpRevision: number;
   /** Identifies the member if the WAL no longer does. */
   readonly name?: string | undefined;
-  /** A backup of this cluster, as a further source. The caller closes it. */
+  /** A backup of this cluster, for what the database has lost. The caller closes it. */
   readonly snapshot?: File | undefined;
   readonly disablesAuth?: boolean;
 }
@@ -87,14 +83,14 @@ export interface RecoveryPlan {
   /** What is wrong with the files, and what a startup would do about it. */
   readonly diagnosis: Plan;
   readonly report: RecoveryReport;
-  /** True if this member is provably intact and a quorum by itself. */
+  /** True if this member passes its checksums and is a quorum by itself. */
   readonly isNeedless: boolean;
   /** The revision after every entry in the log. */
   readonly revision: number;
   readonly newRevision: number;
   readonly alarms: readonly AlarmMember[];
   /** Sentences about the member's identity, and its reasons to distrust its data. */
-  readonly doubts: readonly string[];
+  readonly warnings: readonly string[];
   readonly oldDataPath: string;
   /** True if an earlier run has passed the commit point, and the member has not run since. */
   readonly isRepeat: boolean;
@@ -112,6 +108,8 @@ interface Outcome {
 
 interface Findings extends Pick<RecoveryPlan, "diagnosis" | "report" | "isRepeat"> {
   readonly inspection: Inspection;
+  /** See `Rebuilt`. */
+  readonly hasLatestBump: boolean;
 }
 
 export class Recovery {
@@ -141,41 +139,27 @@ export class Recovery {
     this.#removeScratchFiles();
     makeDirectoryDurably(disk, this.#paths.snap);
     onProgress?.(0, 0, "verifying the files");
-    const inspection = yield* runInSlices(
-      clock,
-      inspect(disk, this.#options, { records: this.#recordsBeforeRecovery() }),
-    );
+    const inspection = yield* runInSlices(clock, inspect(disk, this.#options));
     const diagnosis = planFor(inspection);
-    const { wal, database, members } = inspection;
-    const [newest] = database.commits;
-    if (
-      diagnosis.action === "restore" ||
-      (!database.corruption && newest && !inspection.received && isForeign(inspection, newest))
-    )
-      throw otherHistoryError(inspection);
-    const snapshot = wal.snapshots.at(-1);
-    const installed =
-      inspection.received ?? (database.corruption ? undefined : database.commits[0]);
-    // A single voter votes for itself as soon as it starts, and a restore records a vote too.
-    const isRepeat =
-      wal.isEndIntact &&
-      wal.hardState?.vote === 0n &&
-      snapshot?.index === wal.lastIndex &&
-      snapshot.term >= TERM_BUMP &&
-      installed?.appliedIndex === snapshot.index &&
-      members.length === 1;
-    // The only reason to recover etcd's only voter is that it does not work.
-    const isUnverifiable = !database.commits[0]?.hasChecksums && hasOneVoter(members);
-    const isSuspect = !isRepeat && (diagnosis.action !== "start" || isUnverifiable);
-    const lastIndex = lastUsableIndex(inspection);
+    const isRepeat = isJustRecovered(inspection);
     const path = this.#scratchPath;
     const snapshotPath = isRepeat ? undefined : this.#copySnapshot();
-    const mode = isSuspect ? "salvage" : "intact";
-    const rebuilt = yield* rebuild(this.#deps, inspection, { path, lastIndex, mode, snapshotPath });
+    const isDamaged = !isRepeat && mayBeDamaged(inspection, diagnosis);
+    const lastIndex = lastUsableIndex(inspection);
+    const options = { path, lastIndex, isDamaged, snapshotPath };
+    const rebuilt = yield* rebuild(this.#deps, inspection, options);
     // Saving the old data may need the disk space.
     if (snapshotPath !== undefined) disk.remove(snapshotPath);
-    const report = yield* reportOn(this.#deps, rebuilt, { ...this.#options, path });
-    const findings = { inspection, diagnosis, report, isRepeat };
+    const report = yield* reportOn(this.#deps, inspection, rebuilt, {
+      ...this.#options,
+      path,
+      isDamaged,
+      hasSnapshot: snapshotPath !== undefined,
+      walLoss: rebuilt.walLoss,
+      hasOthers: inspection.members.length > 1 || uncommittedRemovals(inspection).length > 0,
+    });
+    const { hasLatestBump } = rebuilt;
+    const findings = { inspection, diagnosis, report, isRepeat, hasLatestBump };
     this.#outcome = yield* withBackend(this.#deps, this.#scratchPath, (backend) =>
       this.#startNewCluster(backend, findings),
     );
@@ -214,29 +198,15 @@ export class Recovery {
     return path;
   }
 
-  /** A run that stopped just before its commit point has the backup records only in its copy. */
-  #recordsBeforeRecovery(): LocalRecords {
-    const { disk } = this.#deps;
-    const records = localRecordsOf(disk, this.#options);
-    if (records.read(Records.lastBackup) !== undefined) return records;
-    const names = disk.list(this.#paths.snap);
-    const copy = names
-      .flatMap((name) => parseSnapName(name) ?? [])
-      .filter(({ index }) => names.includes(snapshotDbFileName(index)))
-      .map(({ term, index }) => oldDataPath(this.#options, term - TERM_BUMP, index - 1))
-      .find((path) => disk.exists(path));
-    return copy === undefined ? records : new LocalRecords(disk, copy);
-  }
-
-  /** Edits the salvaged database. */
+  /** Removes the other members from the recovered database, and bumps its revision. */
   *#startNewCluster(backend: Backend, findings: Findings): Task<Outcome> {
-    const { disk, clock } = this.#deps;
+    const { disk } = this.#deps;
     const { inspection, diagnosis, report, isRepeat } = findings;
-    const { wal, ids, database, entries, committedIndex, records } = inspection;
-    const doubts: string[] = [];
-    const members = this.#loadMembers(backend, findings, doubts);
+    const { wal, ids, database, entries, committedIndex } = inspection;
+    const warnings: string[] = [];
+    const members = this.#loadMembers(backend, findings, warnings);
     const oldMembers = members.all();
-    const self = this.#identify(members, findings, doubts);
+    const self = this.#identify(members, findings, warnings);
     const others = oldMembers.filter(({ id }) => id !== self.id);
     members.correct([
       { id: self.id, description: "", expected: { ...self, isLearner: false } },
@@ -252,19 +222,7 @@ export class Recovery {
     const oldIndex = Math.max(report.index, wal.lastIndex);
     const [index, term] = isRepeat ? [oldIndex, oldTerm] : [oldIndex + 1, oldTerm + TERM_BUMP];
     const revision = currentRevision(backend);
-    // A history with gaps must not be readable.
-    const hasGaps = report.keys.size > 0 || (report.gaps[0]?.from ?? Infinity) <= revision;
-    const { bumpRevision } = this.#options;
-    // A WAL that reaches back to the cluster's creation shows that there was no earlier bump.
-    const isOriginal = !wal.mayBeRestored && reachFrom(wal, 0) > 0 && !findStrayFile(inspection);
-    const mayHaveLostBumps =
-      report.loss === "most" || (report.facts.history !== CONFIRMED && !isOriginal);
-    // To exceed lost bumps, start from the time in milliseconds, plus one bump per recovery.
-    const byClock = Math.ceil(clock.wallMs()) + Math.floor(oldTerm / TERM_BUMP) * bumpRevision;
-    const floor = Math.max(records.restored?.revision ?? 0, mayHaveLostBumps ? byClock : 0);
-    const bumped =
-      bumpRevision > 0 ? Math.max(revision, floor) + bumpRevision : revision + Number(hasGaps);
-    const newRevision = isRepeat ? revision : bumped;
+    const newRevision = isRepeat ? revision : this.#bump(findings, revision, oldTerm);
     if (newRevision > revision) startAtRevision(backend, silentLogger, newRevision);
     backend.setConfState(encodeConfState({ ...NO_CONF_STATE, voters: [self.id] }));
     backend.resetApplied(index, term);
@@ -293,7 +251,10 @@ export class Recovery {
       newRevision,
       // The recovered member disarms the alarms of the members that it has removed.
       alarms: alarms.list(AlarmType.NONE).filter(({ memberID }) => !members.isRemoved(memberID)),
-      doubts: [...doubts, ...findDoubts(localRecordsOf(disk, this.#options), self.id, others)],
+      warnings: [
+        ...warnings,
+        ...findWarnings(localRecordsOf(disk, this.#options), self.id, others),
+      ],
       oldDataPath: oldDataPath(this.#options, oldTerm, copyNumber),
       isRepeat,
     };
@@ -307,15 +268,30 @@ export class Recovery {
     return { plan, inspection, clusterId, index, term, membership };
   }
 
+  /** Returns the revision at which the new cluster starts. */
+  #bump({ inspection, report, hasLatestBump }: Findings, revision: number, term: number): number {
+    const { bumpRevision } = this.#options;
+    // A history with gaps must not be readable.
+    const hasGaps = report.keys.size > 0 || (report.gaps[0]?.from ?? Infinity) <= revision;
+    if (bumpRevision === 0) return revision + Number(hasGaps);
+    const { wal, records } = inspection;
+    // A WAL that reaches back to the cluster's creation shows that there was no earlier bump.
+    const isOriginal = !wal.mayBeRestored && reachFrom(wal, 0) > 0;
+    // To exceed lost bumps, start from the time in milliseconds, plus one bump per recovery.
+    const byClock =
+      Math.ceil(this.#deps.clock.wallMs()) + Math.floor(term / TERM_BUMP) * bumpRevision;
+    const floor = hasLatestBump || isOriginal ? 0 : byClock;
+    return Math.max(revision, records.restored?.revision ?? 0, floor) + bumpRevision;
+  }
+
   /** Prefers the `.snap` file and the WAL to a database that is damaged, or that etcd wrote. */
-  #loadMembers(backend: Backend, findings: Findings, doubts: string[]): Members {
+  #loadMembers(backend: Backend, findings: Findings, warnings: string[]): Members {
     const { inspection, diagnosis, report } = findings;
     const { v2Keys } = inspection;
     const members = new Members(backend, { maxLearners: Infinity, serverVersion: ETCD_VERSION });
     members.restore();
-    // A lost end does not affect the members as of the last entry.
-    const { verdict } = judge({ ...report.facts, end: CONFIRMED, backup: CONFIRMED });
-    if (inspection.database.commits[0]?.hasChecksums && verdict === "exact") return members;
+    const isVerified = report.start === "database" && inspection.database.commits[0]?.hasChecksums;
+    if (isVerified && !hasLosses(report)) return members;
     const snapDirectory = this.#paths.snap;
     const snapshot = inspection.wal.snapshots.at(-1) ?? { index: 0 };
     const replay = { snapDirectory, snapshot, appliedIndex: report.index, maxLearners: Infinity };
@@ -329,7 +305,7 @@ export class Recovery {
     }
     if (v2Keys.length > 0) {
       if (diagnosis.action === "start") throw new V2DataError(v2Keys);
-      doubts.push(
+      warnings.push(
         `The v2 store is not recovered, so ${countOf(v2Keys.length, "v2 key")} will be lost.`,
       );
     }
@@ -339,7 +315,7 @@ export class Recovery {
   #identify(
     members: Members,
     { inspection: { ids }, report }: Findings,
-    doubts: string[],
+    warnings: string[],
   ): MemberRecord {
     const { name } = this.#options;
     const all = members.all();
@@ -352,18 +328,15 @@ export class Recovery {
           `the WAL no longer says which member this is; pass --name with ${listOf(all.map(displayName), "or")}`,
         );
       }
-      doubts.push("The cluster ID is lost, so it may change.");
-    } else if (
-      members.isRemoved(ids.memberId) ||
-      (matches.length === 0 && report.verdict !== "inexact")
-    ) {
+      warnings.push("The cluster ID is lost, so it may change.");
+    } else if (members.isRemoved(ids.memberId) || (matches.length === 0 && !hasLosses(report))) {
       throw new Error(
         `member ${idText(ids.memberId)} was removed from its cluster, or has never caught up with ` +
           "it; use another member, or restore a backup",
       );
     }
     if (matches[0]?.peerUrls.length) return matches[0];
-    doubts.push(
+    warnings.push(
       'The peer URL is lost. Set it with "etcdctl member update" before you add members.',
     );
     const peerUrls = [DEFAULT_PEER_URL];
@@ -391,7 +364,6 @@ export class Recovery {
     disk.syncDirectory(snap);
     yield* finish((done) => writeSnapshot(disk, snap, snapshot, membership, done));
     // As after --force-new-cluster, backups need a new timeline, and an eviction is void.
-    // `lastBackup` goes first, because its absence makes a repeated run read both from the copy.
     for (const record of [Records.lastBackup, Records.timeline]) records.remove(record);
     new EvictedData(disk, this.#options).unmark();
     const metadata = encodeMetadata({ nodeID: memberId, clusterID: clusterId });
@@ -399,7 +371,6 @@ export class Recovery {
     replaceWal(disk, wal, { metadata, hardState, snapshot });
 
     records.reset("history");
-    records.remove(Records.destination);
     records.attach(
       { clusterId, memberId, lastIndex: index, durableIndex: () => index },
       silentLogger,
@@ -408,7 +379,7 @@ export class Recovery {
     recordForcedIncarnation(records, [], index);
     disk.rename(receivedPath, database);
     disk.syncDirectory(snap);
-    // The copy has these files. Here, a later recovery could take them for the new history's.
+    // The copy has these files. Here, they would pass for signs of lost entries.
     for (const directory of [snap, wal]) {
       for (const name of disk.list(directory)) {
         const isOld =
@@ -459,10 +430,16 @@ export function* recoverFile(
     inspect(disk, { dataDir: path, walDir: undefined }, { file }),
   );
   try {
-    const rebuilt = yield* rebuild(deps, inspection, { path, lastIndex: 0, mode: "salvage" });
-    const end = { status: "unknown", reason: "the file may have had later writes" } as const;
-    const facts = { ...rebuilt.facts, end };
-    const report = yield* reportOn(deps, { ...rebuilt, facts }, { ...options, path });
+    const rebuilt = yield* rebuild(deps, inspection, { path, lastIndex: 0, isDamaged: true });
+    const report = yield* reportOn(deps, inspection, rebuilt, {
+      ...options,
+      path,
+      isDamaged: true,
+      hasSnapshot: false,
+      // A lone file is not expected to have a WAL.
+      walLoss: undefined,
+      hasOthers: false,
+    });
     yield* withBackend(deps, path, function* (backend) {
       // A history with gaps must not be readable, and must not pass for a state of the old log.
       startAtRevision(backend, silentLogger, currentRevision(backend) + 1);
@@ -481,6 +458,41 @@ export function* recoverFile(
   }
 }
 
+/** Reports whether an earlier run has passed the commit point, and the member has not run since. */
+function isJustRecovered({ wal, database, received, members }: Inspection): boolean {
+  const snapshot = wal.snapshots.at(-1);
+  const installed = received ?? (database.corruption ? undefined : database.commits[0]);
+  // A single voter votes for itself as soon as it starts, and a restore records a vote too.
+  return (
+    wal.isEndIntact &&
+    wal.hardState?.vote === 0n &&
+    snapshot?.index === wal.lastIndex &&
+    snapshot.term >= TERM_BUMP &&
+    installed?.appliedIndex === snapshot.index &&
+    members.length === 1
+  );
+}
+
+/**
+ * A database that etcd wrote has no checksums, and a lost write can leave it well-formed but wrong.
+ * The only reason to recover its only voter is that it does not work, so it counts as damaged.
+ */
+function mayBeDamaged({ database, members }: Inspection, { action }: Plan): boolean {
+  return action !== "start" || (!database.commits[0]?.hasChecksums && hasOneVoter(members));
+}
+
+/**
+ * Returns the member removals after the commit index, oldest first. The peers may never have seen
+ * them, for example after a failed --force-new-cluster.
+ */
+function uncommittedRemovals(inspection: Inspection): { index: number; id: bigint }[] {
+  return inspection.entries.flatMap((entry) => {
+    if (entry.type === EntryType.EntryNormal || entry.index <= inspection.committedIndex) return [];
+    const { type, nodeId: id } = confChangeOf(entry);
+    return type === ConfChangeType.ConfChangeRemoveNode ? { index: entry.index, id } : [];
+  });
+}
+
 /**
  * The log ends before this member's uncommitted removal, because its ID could never return. It also
  * ends before trailing uncommitted removals of others, so that those members are probed.
@@ -497,21 +509,21 @@ function hasOneVoter(members: V2Membership["members"]): boolean {
   return members.filter(({ isLearner }) => !isLearner).length === 1;
 }
 
-function findDoubts(
+function findWarnings(
   records: LocalRecords,
   selfId: bigint,
   members: readonly MemberRecord[],
 ): string[] {
   const { copies = [], disputes = [], isLost = false } = records.read(Records.provenance) ?? {};
-  const doubts = members
+  const warnings = members
     .filter((member) => disputes.some(([id]) => id === member.id))
     .map((member) => `Its data has differed from ${displayName(member)}'s, and may be wrong.`);
-  if (isLost) doubts.push("It has lost the record of whether other members dispute its data.");
+  if (isLost) warnings.push("It has lost the record of whether other members dispute its data.");
   else if (copies.some(([id]) => id === selfId)) {
-    doubts.push("Its database is a copy of another member's, which no comparison has verified.");
+    warnings.push("Its database is a copy of another member's, which no comparison has verified.");
   }
   if (records.read(Records.evicted)?.memberId === selfId) {
-    doubts.push("It was evicted, so the cluster has continued without it.");
+    warnings.push("It was evicted, so the cluster has continued without it.");
   }
-  return doubts;
+  return warnings;
 }

@@ -1,14 +1,11 @@
 // Keeps a member's data from before `etcdutl recover`, as a directory that can take the place of
 // `member/`. It includes the WAL even if the member has a --wal-dir.
 
-import { type Disk, fileSizeBytes } from "../../io/io.ts";
-import type { Task } from "../../io/task.ts";
-import { type DataDirOptions, memberPaths } from "../../storage/data-dir.ts";
-import { checkDiskSpace } from "../../storage/disk-space.ts";
-import { copyFile, type RebuildDeps } from "./rebuild/scratch.ts";
-
-/** Matches the name of a copy in the data directory. */
-export const OLD_DATA_NAME: RegExp = /^member\.before-recovery-\d+-\d+$/;
+import { type Disk, fileSizeBytes } from "../io/io.ts";
+import type { Task } from "../io/task.ts";
+import { type DataDirOptions, memberPaths } from "../storage/data-dir.ts";
+import { checkDiskSpace } from "../storage/disk-space.ts";
+import { copyFile, type RebuildDeps } from "./scratch.ts";
 
 /** The name identifies the end of the log, so that a repeated recovery makes no second copy. */
 export function oldDataPath(options: DataDirOptions, term: number, lastIndex: number): string {

@@ -1,14 +1,10 @@
 // Copies what a page scan has found into a new database, and notes what is missing or doubtful.
 
-import type { Steps } from "../../../base/job.ts";
-import { latin1 } from "../../../base/latin1.ts";
-import type { Task } from "../../../io/task.ts";
-import type { Backend } from "../../../storage/backend.ts";
-import { recordChecksum } from "../../../storage/checksum.ts";
-import { Bucket, MetaKey, revisionBytes, uint64Bytes } from "../../../storage/schema.ts";
-import { encodeLease } from "../../../wire/generated/messages/lease.ts";
-import { mergeLeaves, type RecordCopy } from "../inspect/leaf-merge.ts";
-import { compareRevisions, type PageScan } from "../inspect/page-scan.ts";
+import type { Steps } from "../base/job.ts";
+import { latin1 } from "../base/latin1.ts";
+import type { Task } from "../io/task.ts";
+import { mergeLeaves, type RecordCopy } from "../server/recovery/inspect/leaf-merge.ts";
+import { compareRevisions, type PageScan } from "../server/recovery/inspect/page-scan.ts";
 import {
   AUTH_BUCKETS,
   type Root,
@@ -16,9 +12,13 @@ import {
   SMALL_BUCKETS,
   type SmallBucket,
   valueIn,
-} from "../inspect/roots.ts";
-import type { Doubts, KeyDoubt } from "./doubts.ts";
-import type { LogEvidence } from "./log-evidence.ts";
+} from "../server/recovery/inspect/roots.ts";
+import type { Backend } from "../storage/backend.ts";
+import { recordChecksum } from "../storage/checksum.ts";
+import { Bucket, MetaKey, revisionBytes, uint64Bytes } from "../storage/schema.ts";
+import { encodeLease } from "../wire/generated/messages/lease.ts";
+import type { LogSummary } from "./log-summary.ts";
+import type { KeyProblem, Losses } from "./losses.ts";
 import { commit } from "./scratch.ts";
 
 /** The TTL of a lease whose grant is lost. It gives the owner time to reconnect and renew it. */
@@ -34,7 +34,7 @@ const LOSS_NOTES: Partial<Record<SmallBucket, string>> = {
 
 interface PageSources {
   readonly scan: PageScan;
-  readonly evidence: LogEvidence;
+  readonly log: LogSummary;
   readonly onProgress: ((done: number, total: number, text: string) => void) | undefined;
 }
 
@@ -43,13 +43,13 @@ export function copyBucket(backend: Backend, root: Root, name: SmallBucket): voi
 }
 
 /** Takes the leases, alarms and members, each from the newest root that has all of them. */
-export function copySmallBuckets(backend: Backend, roots: readonly Root[], doubts: Doubts): void {
+export function copySmallBuckets(backend: Backend, roots: readonly Root[], losses: Losses): void {
   const [newest] = roots;
   const names = SMALL_BUCKETS.filter((name) => !AUTH_BUCKETS.includes(name));
   for (const name of names) {
     const complete = roots.find((one) => one.index > 0 && readBucket(one, name).isComplete);
     const note = LOSS_NOTES[name];
-    if (note !== undefined && (!complete || complete !== newest)) doubts.notes.push(note);
+    if (note !== undefined && (!complete || complete !== newest)) losses.sentences.push(note);
     const root = complete ?? roots.find((one) => readBucket(one, name).entries.length > 0);
     if (root === undefined) continue;
     const version = valueIn(readBucket(root, Bucket.meta), MetaKey.storageVersion);
@@ -61,26 +61,26 @@ export function copySmallBuckets(backend: Backend, roots: readonly Root[], doubt
   }
 }
 
-/** Gives `evidence` its anchors. Returns the checksum of the records in the newest root's tree. */
-export function* surveyRecords({ scan, evidence, onProgress }: PageSources): Steps<number> {
+/** Matches the records with the entries in `log`. Returns the checksum of the records in the newest root's tree. */
+export function* surveyRecords({ scan, log, onProgress }: PageSources): Steps<number> {
   let treeChecksum = 0;
   for (const { copies } of mergeLeaves(scan.leaves, onProgress)) {
     const { main, sub, isTombstone } = copies[0]!;
-    const bytes = copies.find(({ standing }) => standing === "current")?.bytes;
+    const bytes = copies.find(({ reachability }) => reachability === "current")?.bytes;
     if (bytes)
       treeChecksum =
         (treeChecksum + recordChecksum(main, sub, isTombstone, bytes, 0, bytes.length)) | 0;
     const put = isTombstone
       ? undefined
-      : copies.map(({ key, value }) => evidence.findPut(key, value)).find(Boolean);
-    if (put?.isUnique) evidence.addAnchor(put.index, main);
+      : copies.map(({ key, value }) => log.findPut(key, value)).find(Boolean);
+    if (put?.isUnique) log.addMatch(put.index, main);
     yield 1;
   }
-  evidence.selectAnchors();
+  log.selectMatches();
   return treeChecksum;
 }
 
-interface CopiedRecords {
+export interface CopiedRecords {
   readonly count: number;
   /** Equals the database's stored checksum if exactly its records were found. */
   readonly checksum: number;
@@ -90,27 +90,27 @@ interface CopiedRecords {
   /** The first revision whose record may be missing without a trace, or Infinity. */
   readonly firstUncheckedRevision: number;
   /** The leases that were created because a record refers to them. */
-  readonly standInLeases: Set<bigint>;
+  readonly lostLeases: Set<bigint>;
 }
 
 export function* copyRecords(
-  { scan, evidence, onProgress }: PageSources,
-  { backend, doubts }: { readonly backend: Backend; readonly doubts: Doubts },
+  { scan, log, onProgress }: PageSources,
+  { backend, losses }: { readonly backend: Backend; readonly losses: Losses },
 ): Task<CopiedRecords> {
   const compacted = scan.roots[0]?.compactRevision ?? 0;
   // A damaged tree can lead to an outdated leaf, which lacks later puts and keeps deleted keys.
   // Among compacted revisions, only the WAL's entries can reveal that.
-  const firstLost = evidence.firstLostRevision(scan.roots[0]?.index ?? 0);
+  const firstLost = log.firstLostRevision(scan.roots[0]?.index ?? 0);
   const isUnchecked = !scan.isWellFormed && firstLost <= compacted;
-  const standInLeases = new Set<bigint>();
+  const lostLeases = new Set<bigint>();
   let [count, checksum] = [0, 0];
   let previous = { main: 1, sub: -1, isLastOfTxn: true };
 
   for (const { copies, isOmitted, coveredUntil } of mergeLeaves(scan.leaves, onProgress)) {
-    const record = bestCopy(copies, evidence);
+    const record = bestCopy(copies, log);
     const { main, sub, isTombstone, bytes, key, lease } = record;
-    const logged = isTombstone ? undefined : evidence.findPut(key, record.value);
-    const isCurrent = copies.some(({ standing }) => standing === "current");
+    const logged = isTombstone ? undefined : log.findPut(key, record.value);
+    const isCurrent = copies.some(({ reachability }) => reachability === "current");
 
     // Revisions are consecutive after the compacted one. Before it, only the spans tell.
     const isNext = main === previous.main && sub === previous.sub + 1;
@@ -118,11 +118,11 @@ export function* copyRecords(
       previous.isLastOfTxn && main > previous.main ? previous.main + 1 : previous.main;
     const lastMissing = sub === 0 ? main - 1 : main;
     if (!isNext && compareRevisions(coveredUntil, record) < 0)
-      doubts.gaps.add(Math.max(firstMissing, coveredUntil.main), lastMissing);
+      losses.gaps.add(Math.max(firstMissing, coveredUntil.main), lastMissing);
     if (!isNext && (sub > 0 || main > previous.main + 1))
-      doubts.gaps.add(Math.max(firstMissing, compacted + 1), lastMissing);
+      losses.gaps.add(Math.max(firstMissing, compacted + 1), lastMissing);
     // The entry of this record may be lost, and another one may have put the same value.
-    const span = logged?.isOnlyWrite ? evidence.revisionsOf(logged.index) : undefined;
+    const span = logged?.isOnlyWrite ? log.revisionsOf(logged.index) : undefined;
     previous = { main, sub, isLastOfTxn: span?.from === main && span.to === main };
 
     const isCompacted = isOmitted && !isCurrent && main <= compacted;
@@ -133,33 +133,33 @@ export function* copyRecords(
       !logged &&
       !record.isVerified &&
       bytes.length > 0 &&
-      !evidence.hasPutWithoutValue(key);
-    const isContradicted = isUnlogged && evidence.covers(main, main);
-    const isEntryLost = isUnlogged && !isContradicted && evidence.hasAnchorBefore(main);
+      !log.hasPutWithoutValue(key);
+    const isContradicted = isUnlogged && log.covers(main, main);
+    const isEntryLost = isUnlogged && !isContradicted && log.hasMatchBefore(main);
     if (
       isEntryLost &&
       (record.looksTorn || (record.mayBeTorn && !(isCurrent && scan.isWellFormed)))
     ) {
       // It was written while the disk was losing writes. An older value is better than a torn one.
-      doubts.gaps.add(main, main);
-      doubts.addKey(latin1(key), "stale");
+      losses.gaps.add(main, main);
+      losses.addKey(latin1(key), "stale");
       continue;
     }
 
-    let doubt: KeyDoubt | undefined = !logged && record.mayBeTorn ? "unverified" : undefined;
+    let problem: KeyProblem | undefined = !logged && record.mayBeTorn ? "unverified" : undefined;
     const mayBeOutdated = isUnchecked || (!scan.isWellFormed && isOmitted);
     const isReachable = isCurrent && !mayBeOutdated;
-    if (!isReachable && main <= compacted && !isTombstone) doubt = "resurrected";
-    if (isContradicted || (isUnlogged && record.looksTorn)) doubt = "corrupted";
-    if (isContradicted) doubts.gaps.add(main, main);
+    if (!isReachable && main <= compacted && !isTombstone) problem = "resurrected";
+    if (isContradicted || (isUnlogged && record.looksTorn)) problem = "corrupted";
+    if (isContradicted) losses.gaps.add(main, main);
     // Only the last record of a key matters.
-    if (doubt !== undefined && key.length > 0) doubts.addKey(latin1(key), doubt);
-    else if (doubts.keys.size > 0) doubts.keys.delete(latin1(key));
+    if (problem !== undefined && key.length > 0) losses.addKey(latin1(key), problem);
+    else if (losses.keys.size > 0) losses.keys.delete(latin1(key));
 
     if (lease !== 0n && backend.get(Bucket.lease, uint64Bytes(lease)) === undefined) {
-      const ttl = evidence.leaseTtls.get(lease) ?? LOST_LEASE_TTL_SECONDS;
+      const ttl = log.leaseTtls.get(lease) ?? LOST_LEASE_TTL_SECONDS;
       backend.put(Bucket.lease, uint64Bytes(lease), encodeLease({ id: lease, ttl }));
-      standInLeases.add(lease);
+      lostLeases.add(lease);
     }
     const start = backend.reserveRecord(main, sub, isTombstone, bytes.length);
     backend.recordBuffer.set(bytes, start);
@@ -171,7 +171,7 @@ export function* copyRecords(
   yield* commit(backend);
   const lastRevision = previous.main;
   const lastWholeRevision = previous.isLastOfTxn ? lastRevision : lastRevision - 1;
-  if (scan.treeRevision === undefined) doubts.gaps.add(lastWholeRevision + 1, compacted);
+  if (scan.treeRevision === undefined) losses.gaps.add(lastWholeRevision + 1, compacted);
   const firstUncheckedRevision = isUnchecked ? firstLost : Infinity;
   return {
     count,
@@ -179,17 +179,17 @@ export function* copyRecords(
     lastRevision,
     lastWholeRevision,
     firstUncheckedRevision,
-    standInLeases,
+    lostLeases,
   };
 }
 
 /** The copies are equal, unless one of them is damaged. */
-function bestCopy(copies: readonly RecordCopy[], evidence: LogEvidence): RecordCopy {
+function bestCopy(copies: readonly RecordCopy[], log: LogSummary): RecordCopy {
   const score = (copy: RecordCopy): number => {
-    const { key, value, mayBeTorn, looksTorn, standing, isVerified } = copy;
+    const { key, value, mayBeTorn, looksTorn, reachability, isVerified } = copy;
     if (isVerified) return 7;
-    if (evidence.findPut(key, value)) return 6;
-    const isCurrent = Number(standing === "current");
+    if (log.findPut(key, value)) return 6;
+    const isCurrent = Number(reachability === "current");
     if (!mayBeTorn) return 4 + isCurrent;
     // A lost write tears the newer copy.
     return (looksTorn ? 1 : 3) - isCurrent;

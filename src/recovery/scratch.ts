@@ -1,25 +1,28 @@
-// The scratch database in which a rebuild takes place.
+// The scratch database in which a recovery takes place.
 
-import { ETCD_VERSION } from "../../../base/etcd-version.ts";
-import { silentLogger } from "../../../base/log.ts";
-import type { Disk } from "../../../io/io.ts";
-import { randomHashKey } from "../../../io/node-random.ts";
-import { finish, race, runInSlices, type Task, waitFor, withCleanup } from "../../../io/task.ts";
-import { DEFAULT_STATE_SETTINGS, State } from "../../../state/state.ts";
-import { Backend } from "../../../storage/backend.ts";
-import { View } from "../../../storage/bolt/db.ts";
-import { encodeMetaPage, type Meta } from "../../../storage/bolt/meta.ts";
-import { fallbackMeta } from "../../../storage/checksum.ts";
-import { Bucket, MetaKey, readRevision } from "../../../storage/schema.ts";
-import { decodeKeyValue, type KeyValue } from "../../../wire/generated/codecs/kv.ts";
-import type { ArchiveSource } from "../../backup/archive-catalog.ts";
-import { MANUAL_COMMITS, type ReplayDeps } from "../../backup/replayer.ts";
+import { ETCD_VERSION } from "../base/etcd-version.ts";
+import { silentLogger } from "../base/log.ts";
+import type { Disk } from "../io/io.ts";
+import { randomHashKey } from "../io/node-random.ts";
+import { finish, race, runInSlices, type Task, waitFor, withCleanup } from "../io/task.ts";
+import { MANUAL_COMMITS, type ReplayDeps } from "../server/backup/replayer.ts";
+import { DEFAULT_STATE_SETTINGS, State } from "../state/state.ts";
+import { Backend } from "../storage/backend.ts";
+import { View } from "../storage/bolt/db.ts";
+import { encodeMetaPage, type Meta } from "../storage/bolt/meta.ts";
+import { fallbackMeta } from "../storage/checksum.ts";
+import { Bucket, MetaKey, readRevision } from "../storage/schema.ts";
+import { decodeKeyValue, type KeyValue } from "../wire/generated/codecs/kv.ts";
 
 const COPY_BYTES = 1024 * 1024;
 
-export interface RebuildDeps extends Omit<ReplayDeps, "source" | "scratchDir"> {
-  /** Opens the backup destination. `location` is where the last backup went, if that is known. */
-  readonly openBackups?: ((location: string | undefined) => Promise<ArchiveSource>) | undefined;
+export type RebuildDeps = Omit<ReplayDeps, "source" | "scratchDir">;
+
+/** An open database, and its state. */
+export interface Scratch {
+  readonly path: string;
+  readonly backend: Backend;
+  readonly state: State;
 }
 
 /** Opens or creates a database for the duration of `use`, which must commit its changes. */
@@ -43,16 +46,23 @@ export function* withBackend<Result>(
   return yield* withCleanup(race([failure, use(backend)]), closing);
 }
 
+/** Like `withBackend`, but also loads the state. */
+export function withScratch<Result>(
+  deps: RebuildDeps,
+  path: string,
+  use: (scratch: Scratch) => Task<Result>,
+): Task<Result> {
+  return withBackend(deps, path, function* (backend) {
+    return yield* use({ path, backend, state: yield* loadState(deps, backend) });
+  });
+}
+
 /** Loads the state for `applyOffline`. @throws CorruptionError */
-export function* loadOffline(
-  { clock, random, settings }: RebuildDeps,
-  backend: Backend,
-): Task<State> {
+export function* loadState({ clock, random }: RebuildDeps, backend: Backend): Task<State> {
   // The saved key index does not know the compactions of the replay.
   backend.setCheckpointId(0);
   const loader = State.startLoading({
     ...DEFAULT_STATE_SETTINGS,
-    ...settings,
     records: backend,
     log: silentLogger,
     serverVersion: ETCD_VERSION,
@@ -108,7 +118,10 @@ export function* copyFile(
 }
 
 /** Returns the current record of a key, given its slot in the index. */
-export function recordOf({ mvcc }: State, backend: Backend, slot: number): KeyValue | undefined {
+export function recordOf(
+  { state: { mvcc }, backend }: Scratch,
+  slot: number,
+): KeyValue | undefined {
   if (!mvcc.findRecordOf(slot, mvcc.readRevision)) return undefined;
   return decodeKeyValue(backend.foundBytes, backend.foundStart, backend.foundEnd);
 }

@@ -1,27 +1,29 @@
 // What the WAL says about the records of a damaged database.
 //
-// Entries have checksums but no revisions, and records have revisions but no checksums. A record
-// whose key and value occur in exactly one entry is an "anchor", which ties an index to a revision.
-// An entry creates at most one revision, so the anchors bound the revision of every other entry.
+// Entries have checksums but no revisions, and records have revisions but no checksums. If a record's
+// key and value occur in exactly one entry, the two match, which gives that entry's revision. An
+// entry creates at most one revision, so the matches bound the revision of every other entry.
 
 import { crc32 } from "node:zlib";
-import type { Steps } from "../../../base/job.ts";
-import { ROOT } from "../../../state/auth/auth-store.ts";
-import { requiresAdmin } from "../../../state/auth/requests.ts";
-import type { State } from "../../../state/state.ts";
-import type { WalEntry } from "../../../storage/wal/record.ts";
-import { reachFrom, type WalScan } from "../../../storage/wal/scan.ts";
-import { EntryType } from "../../../wire/generated/messages/raft.ts";
+import type { Steps } from "../base/job.ts";
+import { unlessDamaged } from "../server/recovery/inspect/damaged-reads.ts";
+import type { Inspection } from "../server/recovery/inspect/inspection.ts";
+import { ROOT } from "../state/auth/auth-store.ts";
+import { requiresAdmin } from "../state/auth/requests.ts";
+import type { State } from "../state/state.ts";
+import type { WalEntry } from "../storage/wal/record.ts";
+import { reachFrom, readEntries, type WalScan } from "../storage/wal/scan.ts";
+import { EntryType } from "../wire/generated/messages/raft.ts";
 import {
   decodeInternalRaftRequest,
   type InternalRaftRequest,
-} from "../../../wire/generated/messages/raft-internal.ts";
-import type { RequestOp } from "../../../wire/generated/messages/rpc-txn.ts";
-import { Proposal, readProposal } from "../../../wire/internal-raft-request.ts";
-import { decodeLegacyRequest } from "../../../wire/legacy-request.ts";
-import { RpcError } from "../../../wire/status.ts";
-import { unlessDamaged } from "../inspect/damaged-reads.ts";
-import { partitionPoint, type RevisionRange } from "./doubts.ts";
+} from "../wire/generated/messages/raft-internal.ts";
+import type { RequestOp } from "../wire/generated/messages/rpc-txn.ts";
+import { Proposal, readProposal } from "../wire/internal-raft-request.ts";
+import { decodeLegacyRequest } from "../wire/legacy-request.ts";
+import { RpcError } from "../wire/status.ts";
+import { partitionPoint, type RevisionRange } from "./losses.ts";
+import type { RebuildDeps } from "./scratch.ts";
 
 /** Stands for the value of a put with `ignore_value`. */
 const KEPT_VALUE = Buffer.from("\0the previous value\0");
@@ -33,6 +35,19 @@ interface LoggedPut {
   readonly isUnique: boolean;
   /** True if the entry cannot have written anything else. */
   readonly isOnlyWrite: boolean;
+}
+
+/** Yields the readable entries in (`after`, `last`], and reports the progress. */
+export function* entriesOf(
+  { onProgress }: RebuildDeps,
+  { disk, wal }: Inspection,
+  { after, last }: { readonly after: number; readonly last: number },
+): Generator<WalEntry, void> {
+  const first = Math.max(after, wal.runs[0]?.firstIndex ?? 0);
+  for (const entry of readEntries(disk, wal, { after, last })) {
+    if (entry.index % 64 === 0) onProgress?.(entry.index - first, last - first, "reading the WAL");
+    yield entry;
+  }
 }
 
 /** Returns undefined for a membership change, an empty entry, and etcd 3.5's v2 requests. */
@@ -67,7 +82,7 @@ export function possibleWrites({
   return flatten({ requestPut: put, requestDeleteRange: deleteRange, requestTxn: txn });
 }
 
-export class LogEvidence {
+export class LogSummary {
   /** The TTLs in seconds of the leases that the WAL grants and does not revoke. */
   readonly leaseTtls: Map<bigint, number> = new Map();
   /** The highest auth revision that a request was made under. */
@@ -82,7 +97,7 @@ export class LogEvidence {
   /** A hash table with linear probing. A cell is a fingerprint and a packed `LoggedPut`. */
   #cells = new Float64Array(64);
   #putCount = 0;
-  /** The anchors, in ascending order. */
+  /** The matches, in ascending order. */
   #indexes: number[] = [];
   #revisions: number[] = [];
 
@@ -136,18 +151,18 @@ export class LogEvidence {
     return this.findPut(key, KEPT_VALUE) !== undefined;
   }
 
-  /** Candidates must be added in revision order, and be followed by `selectAnchors`. */
-  addAnchor(index: number, revision: number): void {
+  /** Candidates must be added in revision order, and be followed by `selectMatches`. */
+  addMatch(index: number, revision: number): void {
     if (this.#revisions.at(-1) === revision) return;
     this.#indexes.push(index);
     this.#revisions.push(revision);
   }
 
   /**
-   * A record can match a request that merely repeated it. True anchors agree with each other, in
+   * A record can match a request that merely repeated it. True matches agree with each other, in
    * that `index - revision` never decreases, so we keep the longest such subsequence.
    */
-  selectAnchors(): void {
+  selectMatches(): void {
     const [indexes, revisions] = [this.#indexes, this.#revisions];
     const offsetAt = (at: number): number => indexes[at]! - revisions[at]!;
     const tails: number[] = [];
@@ -162,11 +177,11 @@ export class LogEvidence {
     this.#revisions = tails.map((at) => revisions[at]!);
   }
 
-  get lastAnchorIndex(): number {
+  get lastMatchedIndex(): number {
     return this.#indexes.at(-1) ?? 0;
   }
 
-  hasAnchorBefore(revision: number): boolean {
+  hasMatchBefore(revision: number): boolean {
     return (this.#revisions[0] ?? Infinity) < revision;
   }
 

@@ -1,30 +1,37 @@
 // Decides what to do about a data directory, from its inspection alone:
 //
-//   the WAL has every vote and entry   "quarantine", or "rebuild" if that is exact
-//   it may have lost some              "replace", because the ID must never vote again
-//   and no quorum of others is left    "recover", because only an operator may accept a loss
-//   an operator's work is unfinished   "mount" or "restore"
+//   start        the files are usable
+//   reset WAL    the only member's database is intact and ahead of its WAL, as in a live copy
+//   quarantine   the database is unusable, but the WAL is intact and peers can send a snapshot
+//   replace      votes or entries may be lost, so the ID must never vote again
+//   recover      the same, but the others are no quorum, and only an operator may accept a loss
+//   mount        a volume seems to be missing
+//   restore      a restore has replaced the database, but not the WAL
 //
 // A WAL that has lost its last writes without a trace in any file looks intact. Only a leader that
 // remembers the member's acknowledgments can reveal that (lost-entries.ts).
 
-import { shellWord } from "../../../base/printable.ts";
-import { idText } from "../../../state/members.ts";
-import { memberPaths } from "../../../storage/data-dir.ts";
-import { reachFrom, termAt } from "../../../storage/wal/scan.ts";
-import { ConfChangeType, EntryType } from "../../../wire/generated/messages/raft.ts";
-import { confChangeOf } from "../../conf-change.ts";
-import { type Commit, type Inspection, lastAppliedIndex } from "../inspect/inspection.ts";
-import { pageEvidence } from "../inspect/leaf-merge.ts";
+import { shellWord } from "../../base/printable.ts";
+import { idText } from "../../state/members.ts";
+import { type DataDirOptions, memberPaths } from "../../storage/data-dir.ts";
+import { Records } from "../../storage/local-record-table.ts";
+import { reachFrom, termAt } from "../../storage/wal/scan.ts";
+import { type Commit, type Inspection, lastAppliedIndex } from "./inspect/inspection.ts";
+import { pageEvidence } from "./inspect/leaf-merge.ts";
 
-interface Damage {
+export interface Damage {
   readonly path: string;
   /** What is wrong and where. It includes etcd's message, because people search for that. */
   readonly problem: string;
+  /** True if the files are consistent, and only a leader has shown that they are outdated. */
+  readonly isReverted?: boolean;
 }
 
-type Action = "quarantine" | "rebuild" | "replace" | "recover" | "mount" | "restore";
-export type Plan = { readonly action: "start" } | (Damage & { readonly action: Action });
+type Action = "quarantine" | "replace" | "recover" | "mount" | "restore";
+export type Plan =
+  | { readonly action: "start" }
+  | (Damage & { readonly action: "reset WAL" })
+  | (Damage & { readonly action: Action });
 
 const NO_SNAPSHOT_FILE =
   "failed to find database snapshot file (snap: snapshot file doesn't exist)";
@@ -46,15 +53,30 @@ export function planFor(inspection: Inspection): Plan {
   const damage = loss ?? unusable ?? hole;
   if (damage === undefined) return { action: "start" };
   if (inspection.mayBeUnmounted) return { ...damage, action: "mount" };
+  if (isOnlyWalBehind(inspection)) return { ...damage, action: "reset WAL" };
   if (loss !== undefined || unusable === undefined) return { ...damage, action: giveUp };
   // Term 1 belongs to the bootstrap or restore, so the peers may never have run.
   const canAskPeers = !hole && members.length > 1 && (wal.hardState?.term ?? 0) > 1;
-  return { ...damage, action: canAskPeers ? "quarantine" : "rebuild" };
+  return { ...damage, action: canAskPeers ? "quarantine" : giveUp };
 }
 
-/** An intact file is in quarantine because the peers or an operator have rejected its contents. */
-export function isRejected({ database, members }: Inspection): boolean {
-  return database.isSetAside && database.corruption === undefined && members.length > 1;
+/**
+ * Reports whether the only member's database has everything that any file knows of, and more than
+ * the WAL. No other member can depend on the entries that the WAL lacks, so they are not needed.
+ */
+function isOnlyWalBehind(inspection: Inspection): boolean {
+  const { wal, database, ids, records } = inspection;
+  const [commit] = database.commits;
+  if (commit?.appliedIndex === undefined || database.corruption || database.isSetAside)
+    return false;
+  const members = commit.membership?.members ?? [];
+  const isOnlyMember = members.length === 1 && members[0]!.id === ids?.memberId;
+  const isWalIntact = wal.isEndIntact && findHole(inspection) === undefined;
+  const isAhead =
+    commit.appliedIndex > wal.lastIndex && commit.appliedIndex >= records.acknowledgedIndex;
+  // Terms never decrease within one history. etcd 3.4 stores none.
+  const isLater = commit.term === 0 || commit.term >= (termAt(wal, wal.lastIndex) ?? 0);
+  return isOnlyMember && isWalIntact && isAhead && isLater;
 }
 
 /** A member that is still catching up is not in its database yet, but its peers are. */
@@ -65,18 +87,6 @@ export function isForeign({ ids, wal, members }: Inspection, { membership }: Com
   const logged = wal.snapshots.flatMap(({ confState }) => confState?.voters ?? []);
   const mayJoinLater = members.some(({ id }) => id === ids.memberId) && logged.length === 0;
   return !mayJoinLater && ![ids.memberId, ...logged].some((id) => listed.includes(id));
-}
-
-/**
- * Returns the member removals after the commit index, oldest first. The peers may never have seen
- * them, for example after a failed --force-new-cluster.
- */
-export function uncommittedRemovals(inspection: Inspection): { index: number; id: bigint }[] {
-  return inspection.entries.flatMap((entry) => {
-    if (entry.type === EntryType.EntryNormal || entry.index <= inspection.committedIndex) return [];
-    const { type, nodeId: id } = confChangeOf(entry);
-    return type === ConfChangeType.ConfChangeRemoveNode ? { index: entry.index, id } : [];
-  });
 }
 
 /** Returns what is left if the member cannot repair itself. */
@@ -110,41 +120,35 @@ export function findLoss(inspection: Inspection): Damage | undefined {
   }
   const [newest] = database.commits;
   const term = newest?.hasChecksums && !database.corruption ? newest.term : 0;
-  if (appliedIndex > wal.lastIndex || term > (termAt(wal, appliedIndex) ?? term)) {
-    return { path, problem: `${applied}, but ${ends}: the log is older than the database` };
+  const isOlder = "the log is older than the database";
+  if (appliedIndex > wal.lastIndex) return { path, problem: `${applied}, but ${ends}: ${isOlder}` };
+  if (term > (termAt(wal, appliedIndex) ?? term)) {
+    const outdated = `entry ${appliedIndex} in ${path} is from an earlier term`;
+    return { path, problem: `${applied}, but ${outdated}: ${isOlder}` };
   }
   if (committedIndex > wal.lastIndex) {
     return { path, problem: `entries up to ${committedIndex} are committed, but ${ends}` };
   }
-  if (records.acknowledgedIndex > wal.lastIndex)
-    return { path, problem: lostEntriesProblem(records.acknowledgedIndex, wal.lastIndex) };
-  // A usable database is a better witness than the rest, which may be left over from another log.
+  if (records.acknowledgedIndex > wal.lastIndex) {
+    const problem = lostEntriesProblem(records.acknowledgedIndex, wal.lastIndex);
+    return { path, problem, isReverted: pages === undefined };
+  }
+  // A usable database is more reliable than the other files, which may be left over from another log.
   if (pages === undefined && appliedIndex > 0) return undefined;
   const { index, term: pageTerm, revision } = pageEvidence(pages);
-  const { snapFile, dropped } = inspection;
-  const stamp = records.stamps.find((one) => one.index > wal.lastIndex);
-  const witness = [
+  const { snapFile, droppedIndex } = inspection;
+  const evidence = [
     index > wal.lastIndex && `a page of ${database.path} has applied entry ${index}`,
     pageTerm > (termAt(wal, index) ?? pageTerm) &&
       `a page of ${database.path} has a later leader's entry ${index}`,
     revision > maxRevision(inspection) && `a page of ${database.path} has revision ${revision}`,
     snapFile.index > wal.lastIndex && `there is a .snap file for entry ${snapFile.index}`,
-    pages && stamp && `a local record was written at entry ${stamp.index}`,
-    dropped.index > wal.lastIndex && `a *.wal.broken file has entry ${dropped.index}`,
+    pages &&
+      records.appliedIndex > wal.lastIndex &&
+      `a local record was written at entry ${records.appliedIndex}`,
+    droppedIndex > wal.lastIndex && `a *.wal.broken file has entry ${droppedIndex}`,
   ].find(Boolean);
-  return witness ? { path, problem: `${witness}, but ${ends}` } : undefined;
-}
-
-/** Names a file that seems to have been written beside another WAL. */
-export function findStrayFile({ wal, hasOtherWal, snapFile, records }: Inspection): string | false {
-  if (hasOtherWal) return "a second WAL, besides the one in --wal-dir";
-  if (records.hasForeign || (records.restored && !wal.mayBeRestored && reachFrom(wal, 0) > 0))
-    return "the local records of another history";
-  // The WAL records each .snap file, unless a crash has intervened. Only a restore's has term 1.
-  const { index, term } = snapFile;
-  const next = wal.snapshots.find((snapshot) => snapshot.index >= index);
-  const fits = term === termAt(wal, index) && (next ? next.index === index : term > 1);
-  return !fits && Boolean(termAt(wal, index)) && "a .snap file of another history";
+  return evidence ? { path, problem: `${evidence}, but ${ends}` } : undefined;
 }
 
 /** Returns an upper bound for the revision at the WAL's end. An entry creates at most one. */
@@ -162,7 +166,7 @@ export function lostEntriesProblem(acknowledgedIndex: number, lastIndex: number)
 }
 
 /** Looks for damage in the part of the WAL that startup reads. */
-export function findHole({ wal, options }: Inspection): Damage | undefined {
+function findHole({ wal, options }: Inspection): Damage | undefined {
   const error = wal.holes.find(({ isObsolete }) => !isObsolete)?.error;
   if (error !== undefined) return { path: error.path, problem: error.problem };
   const path = memberPaths(options).wal;
@@ -175,8 +179,6 @@ export function findHole({ wal, options }: Inspection): Damage | undefined {
 function findUnusableDatabase(inspection: Inspection): Damage | undefined {
   const { path, commits, corruption, exists, isSetAside, isOutdated } = inspection.database;
   const paths = memberPaths(inspection.options);
-  if (inspection.database.isLeftover)
-    return { path: paths.database, problem: `the database ${paths.database} is missing or empty` };
   if (corruption !== undefined) {
     const etcdText = /\bpage \d/.test(corruption) ? " (failed to get all reachable pages)" : "";
     return { path, problem: `the database ${path} is corrupted: ${corruption}${etcdText}` };
@@ -196,25 +198,28 @@ function findUnusableDatabase(inspection: Inspection): Damage | undefined {
   return { path, problem: `${problem}; ${NO_SNAPSHOT_FILE}` };
 }
 
+interface StoppedMember extends Pick<Inspection, "options" | "members"> {
+  readonly ids: { readonly memberId: bigint } | undefined;
+}
+
+/**
+ * Returns the advice for a member whose disk has gone back in time, to follow `nextStep`. The member
+ * cannot tell whether the others were reverted too, in which case no member misses its entries.
+ */
+export function revertAdvice(options: DataDirOptions): string {
+  const path = `${memberPaths(options).member}/${Records.lostEntries.fileName}`;
+  return `. If you have reverted every member on purpose, run "rm ${shellWord(path)}" instead, once all are reverted, and start this member again`;
+}
+
 /** Returns the operator's one next step for a stopped member, as a clause without a period. */
-export function nextStep(
-  action: Action,
-  {
-    options,
-    ids,
-    members,
-  }: Pick<Inspection, "options" | "members"> & {
-    readonly ids: { readonly memberId: bigint } | undefined;
-  },
-): string {
-  const start = "start the member with --auto-repair, which is the default; it then";
+export function nextStep(action: Action, { options, ids, members }: StoppedMember): string {
   const walFlag = options.walDir === undefined ? "" : ` --wal-dir ${shellWord(options.walDir)}`;
   const recover = `run "etcdutl recover --data-dir ${shellWord(options.dataDir)}${walFlag}"`;
   // Another member may have the acknowledged writes that this one has lost.
   const recoverBest = `stop all members and ${recover} on the member with the best data; ${RUNBOOK}`;
   return {
-    quarantine: `${start} fetches the database from a peer`,
-    rebuild: `${start} rebuilds the database from the WAL`,
+    quarantine:
+      "start the member with --auto-repair, which is the default; it then fetches the database from a peer",
     mount: `mount the volumes that hold ${options.dataDir} and ${options.walDir}; ${RUNBOOK}`,
     restore: `move both away and repeat the restore${walFlag && ` with${walFlag}`}; see "etcdctl runbook restore"`,
     replace: `run "etcdctl member replace ${ids ? idText(ids.memberId) : "NAME"}" against the other members; if they have no leader, ${recoverBest}`,

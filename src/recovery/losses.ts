@@ -1,7 +1,9 @@
-// The keys and revisions that a salvage cannot vouch for.
+// The keys and revisions that a recovery has found to be lost or doubtful.
 
-/** Beyond this, the report names only unauthorized changes, and casts doubt on all revisions. */
-export const MAX_LISTED_KEYS = 100_000;
+import { reachFrom, type WalScan } from "../storage/wal/scan.ts";
+
+/** Beyond this, the report names only unauthorized changes, and lists all revisions as a gap. */
+const MAX_LISTED_KEYS = 100_000;
 
 /** Both ends are inclusive. `to` may be Infinity. */
 export interface RevisionRange {
@@ -10,7 +12,7 @@ export interface RevisionRange {
 }
 
 /** In descending order of severity. */
-export const KEY_DOUBTS = {
+export const KEY_PROBLEMS = {
   unauthorized: "may have been changed without permission (the original decision is not recorded)",
   corrupted: "may be corrupted (the value is partly zeroed, or the WAL contradicts it)",
   resurrected: "may be resurrected (the record may come from an outdated page)",
@@ -18,7 +20,7 @@ export const KEY_DOUBTS = {
   lease: "may expire at the wrong time (the lease was lost, and is granted again)",
   unverified: "could not be verified (the value spans pages and has no checksum)",
 } as const;
-export type KeyDoubt = keyof typeof KEY_DOUBTS;
+export type KeyProblem = keyof typeof KEY_PROBLEMS;
 
 /** A set of revisions. */
 class RevisionSet {
@@ -54,35 +56,61 @@ export function partitionPoint(length: number, isBefore: (at: number) => boolean
   return low;
 }
 
-/** Collects the parts of a report. */
-export class Doubts {
-  readonly keys: Map<string, KeyDoubt> = new Map();
+export class Losses {
+  readonly keys: Map<string, KeyProblem> = new Map();
   readonly gaps: RevisionSet = new RevisionSet();
-  readonly notes: string[] = [];
+  readonly sentences: string[] = [];
   /** The keys whose last logged write has no record. It may simply have failed. */
   readonly unrecorded: Set<string> = new Set();
-  /** The kinds of doubt for which `keys` had no room. */
-  readonly unlisted: Set<KeyDoubt> = new Set();
+  /** The problems for which `keys` had no room. */
+  readonly unlisted: Set<KeyProblem> = new Set();
 
-  addKey(key: string, doubt: KeyDoubt): void {
+  addKey(key: string, problem: KeyProblem): void {
     const hasRoom = this.keys.size < MAX_LISTED_KEYS || this.keys.has(key);
-    if (hasRoom || doubt === "unauthorized") this.keys.set(key, doubt);
-    else this.unlisted.add(doubt);
+    if (hasRoom || problem === "unauthorized") this.keys.set(key, problem);
+    else this.unlisted.add(problem);
   }
 
-  addKeyIfNew(key: string, doubt: KeyDoubt): void {
-    if ((this.keys.get(key) ?? "unverified") === "unverified") this.addKey(key, doubt);
+  addKeyIfNew(key: string, problem: KeyProblem): void {
+    if ((this.keys.get(key) ?? "unverified") === "unverified") this.addKey(key, problem);
+  }
+
+  /** Adds the WAL's first gap after `index`. `revision` is the last one that is not affected. */
+  addMissingEntries(
+    wal: WalScan,
+    {
+      index,
+      revision,
+      lastIndex,
+    }: { readonly index: number; readonly revision: number; readonly lastIndex: number },
+  ): void {
+    const first = reachFrom(wal, index) + 1;
+    const next = wal.runs.find(({ firstIndex }) => firstIndex > first)?.firstIndex ?? lastIndex + 1;
+    this.sentences.push(
+      `The WAL lacks entries ${first} to ${next - 1}, so any of the writes after revision ${revision} may be lost.`,
+    );
+    this.gaps.add(revision + 1, Infinity);
+  }
+
+  /** Completes `keys` and `gaps`. Keys that are merely unconfirmed count only if something is lost. */
+  finish(): void {
+    if (!this.hasAny) {
+      this.clear();
+      return;
+    }
+    for (const key of this.unrecorded) this.addKeyIfNew(key, "stale");
+    if (this.unlisted.size > 0) this.gaps.add(2, Infinity);
   }
 
   /** The mere lack of a checksum is no sign of a loss. */
-  get hasSignOfLoss(): boolean {
+  get hasAny(): boolean {
     const hasKey = [...this.keys.values(), ...this.unlisted].some((kind) => kind !== "unverified");
-    return hasKey || this.gaps.ranges.length > 0 || this.notes.length > 0;
+    return hasKey || this.gaps.ranges.length > 0 || this.sentences.length > 0;
   }
 
   clear(): void {
     this.keys.clear();
     this.unlisted.clear();
-    this.gaps.ranges.length = this.notes.length = 0;
+    this.gaps.ranges.length = this.sentences.length = 0;
   }
 }

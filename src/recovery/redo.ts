@@ -1,0 +1,189 @@
+// Repeats the logged writes whose records may be lost, and reports their keys.
+//
+// As in a database's redo pass, a request is repeated only for keys that are older than it. The
+// state machine authorizes and applies it, so it can do only what the recovered users may do now.
+// access.ts decides whether a request may change users or roles.
+
+import { latin1, latin1Bytes } from "../base/latin1.ts";
+import type { Task } from "../io/task.ts";
+import { applyOffline } from "../server/backup/replayer.ts";
+import { ROOT } from "../state/auth/auth-store.ts";
+import { decodeRangeEnd } from "../state/mvcc/mvcc.ts";
+import type { State } from "../state/state.ts";
+import type { WalEntry } from "../storage/wal/record.ts";
+import type { KeyValue } from "../wire/generated/codecs/kv.ts";
+import {
+  encodeInternalRaftRequest,
+  type InternalRaftRequest,
+} from "../wire/generated/messages/raft-internal.ts";
+import { type Compare, CompareResult } from "../wire/generated/messages/rpc-txn.ts";
+import type { KnownUsers } from "./access.ts";
+import {
+  isAuthChange,
+  isAuthorized,
+  type LogSummary,
+  possibleWrites,
+  requestOf,
+} from "./log-summary.ts";
+import type { Losses, RevisionRange } from "./losses.ts";
+import { liveSlots, recordOf, type Scratch } from "./scratch.ts";
+
+interface RedoTarget {
+  readonly scratch: Scratch;
+  readonly log: LogSummary;
+  readonly losses: Losses;
+  /** The leases, members and alarms are as of this entry. */
+  readonly index: number;
+  /** False if records of entries up to `index` are known to be missing at the end. */
+  readonly hasLastRecord: boolean;
+  readonly users: KnownUsers;
+}
+
+export function* redo(target: RedoTarget, entries: Iterable<WalEntry>): Task {
+  const redoPass = new RedoPass(target);
+  for (const entry of entries) yield* redoPass.visit(entry);
+}
+
+class RedoPass {
+  readonly #target: RedoTarget;
+  readonly #state: State;
+  /** The last revision before any write was repeated. */
+  readonly #revision: number;
+  /** True if no file shows that the cluster has ever had a user. */
+  readonly #hasNoUsers: boolean;
+  /** For each key that was written again, a lower bound of that write's original revision. */
+  readonly #redone = new Map<string, number>();
+  /** False from the first write that may have been denied, because later ones can depend on it. */
+  #isAuthorizationKnown = true;
+
+  constructor(target: RedoTarget) {
+    const { scratch, log } = target;
+    this.#target = target;
+    this.#state = scratch.state;
+    this.#revision = scratch.state.mvcc.currentRevision;
+    this.#hasNoUsers =
+      scratch.state.authStore.revision <= 1 && log.lastAuthIndex === 0 && log.authRevision <= 1;
+  }
+
+  *visit(entry: WalEntry): Task {
+    const { scratch, index, users } = this.#target;
+    const request = requestOf(entry);
+    if (request && (request.compaction || (isAuthChange(entry) && !users.mayChange))) return;
+    scratch.backend.resetApplied(entry.index - 1, entry.term);
+    const keys = request ? this.#keysOf(request) : [];
+    if (request === undefined || keys.length === 0) {
+      if (entry.index > index) yield* applyOffline(this.#state, scratch.backend, entry);
+      return;
+    }
+    const olderKeys = keys.filter((key) => this.#isOlder(key, entry));
+    if (this.#mustRepeat(entry, request, olderKeys))
+      yield* this.#repeat(entry, request, { keys, olderKeys });
+  }
+
+  /** Returns the keys that a request can write in the current state. */
+  #keysOf(request: InternalRaftRequest): string[] {
+    const state = this.#state;
+    const lease = request.leaseRevoke && state.leases.find(request.leaseRevoke.id);
+    if (lease) return [...state.keysOf(lease)];
+    return possibleWrites(request).flatMap(({ requestPut, requestDeleteRange }) => {
+      if (!requestDeleteRange?.rangeEnd.length)
+        return [latin1((requestPut ?? requestDeleteRange!).key)];
+      const { key, rangeEnd } = requestDeleteRange;
+      const slots = liveSlots(state, latin1(key), decodeRangeEnd(rangeEnd, 0, rangeEnd.length));
+      return Array.from(slots, (slot) => state.mvcc.index.keyOf(slot));
+    });
+  }
+
+  /** Reports whether a key's current record is from before an entry. */
+  #isOlder(key: string, entry: WalEntry): boolean {
+    const { log, losses, index } = this.#target;
+    const { from, to } = log.revisionsOf(entry.index);
+    if (this.#redone.has(key) || this.#revisionOf(key) < from) return true;
+    if (this.#revisionOf(key) > to) return false;
+    const record = this.#recordOf(key);
+    const put = record && log.findPut(record.key, record.value);
+    return entry.index > (put?.index ?? index) || losses.keys.get(key) === "corrupted";
+  }
+
+  /** Reports whether an entry's records may be lost. Also lists the keys that may lack its write. */
+  #mustRepeat(
+    entry: WalEntry,
+    request: InternalRaftRequest,
+    olderKeys: readonly string[],
+  ): boolean {
+    const { log, losses, index, hasLastRecord } = this.#target;
+    const { from, to } = log.revisionsOf(entry.index);
+    // If no record matches an entry, any entry could be after the last record.
+    const isAtEnd = to > this.#revision && (to < Infinity || entry.index > index || !hasLastRecord);
+    const isLost =
+      isAtEnd || losses.gaps.overlaps(from, to) || olderKeys.some((key) => this.#redone.has(key));
+    if (from > to || !(isLost || from <= this.#state.mvcc.compactRevision)) return false;
+    const isDelete = possibleWrites(request).every(({ requestPut }) => requestPut === undefined);
+    for (const key of olderKeys) {
+      // An outdated page can hide a put, or undo a delete, where compaction has left no gap.
+      if (isDelete && !this.#recordOf(key)) losses.unrecorded.delete(key);
+      else if (isLost) losses.addKeyIfNew(key, "stale");
+      else losses.unrecorded.add(key);
+    }
+    return isLost || (isDelete && olderKeys.some((key) => losses.keys.get(key) === "resurrected"));
+  }
+
+  *#repeat(
+    entry: WalEntry,
+    request: InternalRaftRequest,
+    {
+      keys,
+      olderKeys,
+    }: { readonly keys: readonly string[]; readonly olderKeys: readonly string[] },
+  ): Task {
+    const { scratch, log, losses, users } = this.#target;
+    const { mvcc, authStore } = this.#state;
+    const revisions = log.revisionsOf(entry.index);
+    for (const compare of request.txn?.compare ?? []) this.#renumber(compare, revisions);
+    // An outdated auth revision may mean a revoked token, or merely that the users changed later.
+    const hasUsers =
+      this.#hasNoUsers || (users.knownFrom <= entry.index && entry.index <= users.knownUntil);
+    const header = { ...request.header, ...(!hasUsers && { authRevision: authStore.revision }) };
+    let data = encodeInternalRaftRequest({ ...request, header });
+    if (olderKeys.length < keys.length) {
+      // Only a delete can be repeated for some of its keys.
+      if (!request.deleteRange || !isAuthorized(this.#state, { ...entry, data })) return;
+      const success = olderKeys.map((key) => ({ requestDeleteRange: { key: latin1Bytes(key) } }));
+      data = encodeInternalRaftRequest({ header, txn: { success } });
+    }
+    const before = mvcc.currentRevision;
+    yield* applyOffline(this.#state, scratch.backend, { ...entry, data });
+    // Other users' permissions also depended on the keys that each lease had at that time.
+    this.#isAuthorizationKnown &&=
+      hasUsers && (authStore.revision <= 1 || header.username === ROOT);
+    for (const key of keys.filter((one) => this.#revisionOf(one) > before)) {
+      this.#redone.set(key, revisions.from);
+      losses.addKey(key, this.#isAuthorizationKnown ? "stale" : "unauthorized");
+    }
+  }
+
+  /**
+   * A client has seen the revision that it compares with, so that write took place. If it is lost or
+   * was repeated under another number, this makes the comparison use the key's current revision.
+   */
+  #renumber(compare: Compare, { from, to }: RevisionRange): void {
+    const [key, seen] = [latin1(compare.key), compare.modRevision ?? 0];
+    const isCompacted = from <= this.#state.mvcc.compactRevision;
+    const mayBeLost =
+      seen > this.#revision || this.#target.losses.gaps.overlaps(seen) || isCompacted;
+    const earliest = this.#redone.get(key) ?? this.#revisionOf(key) + 1;
+    if (mayBeLost && earliest <= seen && seen < to && compare.result === CompareResult.EQUAL)
+      compare.modRevision = this.#recordOf(key)?.modRevision ?? 0;
+  }
+
+  /** Returns the revision of the key's last put or delete, or 0. */
+  #revisionOf(key: string): number {
+    const { index } = this.#state.mvcc;
+    const slot = index.findLatin1(key);
+    return slot < 0 ? 0 : index.history.modRevision(slot);
+  }
+
+  #recordOf(key: string): KeyValue | undefined {
+    return recordOf(this.#target.scratch, this.#state.mvcc.index.findLatin1(key));
+  }
+}

@@ -1,0 +1,133 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import {
+  type AccessFacts,
+  chooseStart,
+  findAccessProblem,
+  findLogMismatch,
+  findSnapshotMismatch,
+  type LogComparison,
+  mayKeepReplay,
+  needsAuth,
+  type ReplayedUsers,
+  type SnapshotFacts,
+  type Start,
+  type StartFacts,
+} from "./rules.ts";
+
+test("chooseStart", () => {
+  const nothing: StartFacts = {
+    isDamaged: true,
+    database: "unavailable",
+    snapshot: "unavailable",
+    emptyStore: "unavailable",
+    pages: "none",
+  };
+  const cases: [Partial<StartFacts>, Start][] = [
+    [{ isDamaged: false, snapshot: "complete", pages: "root page" }, "database"],
+    [{ database: "complete", snapshot: "complete", pages: "root page" }, "database"],
+    [{ database: "incomplete", pages: "root page" }, "pages"],
+    [{ snapshot: "complete", pages: "root page" }, "snapshot"],
+    [{ snapshot: "incomplete", pages: "only records" }, "pages"],
+    [{ snapshot: "incomplete", emptyStore: "incomplete" }, "snapshot"],
+    [{ emptyStore: "complete", pages: "root page" }, "pages"],
+    [{ emptyStore: "complete", pages: "only records" }, "empty store"],
+    [{ emptyStore: "incomplete", pages: "only records" }, "pages"],
+    [{ emptyStore: "incomplete" }, "empty store"],
+    [{}, "pages"],
+  ];
+  for (const [facts, start] of cases)
+    assert.equal(chooseStart({ ...nothing, ...facts }), start, JSON.stringify(facts));
+});
+
+test("findLogMismatch", () => {
+  const unknown: LogComparison = {
+    lastRequest: "unknown",
+    hasOlderTerm: false,
+    matchingKeys: 0,
+    differingKeys: 0,
+  };
+  const cases: [Partial<LogComparison>, RegExp][] = [
+    [{}, /^none/],
+    [{ hasOlderTerm: true }, /earlier term/],
+    [{ lastRequest: "different", matchingKeys: 100 }, /last request/],
+    [{ lastRequest: "same", differingKeys: 100 }, /^none/],
+    [{ differingKeys: 2 }, /^none/],
+    [{ differingKeys: 3, matchingKeys: 2 }, /lacks most/],
+    [{ differingKeys: 50, matchingKeys: 50 }, /^none/],
+  ];
+  for (const [facts, expected] of cases)
+    assert.match(
+      findLogMismatch({ ...unknown, ...facts }) ?? "none",
+      expected,
+      JSON.stringify(facts),
+    );
+});
+
+test("findSnapshotMismatch", () => {
+  const fitting: SnapshotFacts = {
+    hasOtherMembers: false,
+    predatesRestore: false,
+    isAheadOfWal: false,
+    differingLastRecords: 2,
+  };
+  const cases: [Partial<SnapshotFacts>, RegExp][] = [
+    [{}, /^none/],
+    [{ hasOtherMembers: true }, /other members/],
+    [{ predatesRestore: true }, /before this member was restored/],
+    [{ isAheadOfWal: true }, /ahead/],
+    [{ differingLastRecords: 3 }, /other records/],
+  ];
+  for (const [facts, expected] of cases)
+    assert.match(
+      findSnapshotMismatch({ ...fitting, ...facts }) ?? "none",
+      expected,
+      JSON.stringify(facts),
+    );
+});
+
+test("mayKeepReplay", () => {
+  const none: ReplayedUsers = {
+    hasChangedUsers: false,
+    hasUnknownUser: false,
+    hasKnownUser: false,
+  };
+  const cases: [isSameLog: boolean, Partial<ReplayedUsers>, isKept: boolean][] = [
+    [false, {}, true],
+    [false, { hasChangedUsers: true }, false],
+    [false, { hasChangedUsers: true, hasKnownUser: true }, true],
+    [false, { hasKnownUser: true, hasUnknownUser: true }, false],
+    [true, { hasChangedUsers: true, hasUnknownUser: true }, true],
+  ];
+  for (const [isSameLog, users, isKept] of cases)
+    assert.equal(mayKeepReplay(isSameLog, { ...none, ...users }), isKept, JSON.stringify(users));
+});
+
+test("needsAuth and findAccessProblem", () => {
+  const current: AccessFacts = {
+    usersIndex: 50,
+    lastIndex: 50,
+    checksum: "valid",
+    isDisabled: false,
+    isEnabledLater: false,
+    isBehindLog: false,
+    lastAuthIndex: 0,
+  };
+  const cases: [Partial<AccessFacts>, isNeeded: boolean, problem: RegExp][] = [
+    [{}, false, /^none/],
+    [{ isDisabled: true, lastAuthIndex: 40 }, false, /^none/],
+    [{ isDisabled: true, checksum: "invalid" }, true, /no checksum/],
+    [{ isDisabled: true, checksum: "none" }, false, /no checksum/],
+    [{ isDisabled: true, checksum: "none", lastAuthIndex: 40 }, true, /no checksum/],
+    [{ lastIndex: 60 }, false, /as of entry 50/],
+    [{ lastIndex: 60, lastAuthIndex: 55 }, true, /as of entry 50/],
+    [{ lastIndex: 60, isEnabledLater: true }, true, /as of entry 50/],
+    [{ isBehindLog: true }, true, /as of entry 50/],
+    [{ usersIndex: 0, checksum: "none", lastAuthIndex: 1 }, true, /are lost/],
+  ];
+  for (const [overrides, isNeeded, problem] of cases) {
+    const facts = { ...current, ...overrides };
+    assert.equal(needsAuth(facts), isNeeded, JSON.stringify(overrides));
+    assert.match(findAccessProblem(facts) ?? "none", problem, JSON.stringify(overrides));
+  }
+});

@@ -1,0 +1,151 @@
+// The decisions of a recovery, as pure functions. rebuild.ts and salvage.ts collect their facts.
+//
+// None of them proves that a result is complete, because a disk can lose writes without a trace.
+// If a new kind of damage needs an answer, add a refusal here or a sentence to the report.
+
+/**
+ * What a recovery begins with, before it applies the WAL's later entries. The first three are
+ * intact states. "pages" salvages the records in the pages of a damaged database.
+ */
+export type Start = "database" | "snapshot" | "empty store" | "pages";
+
+/**
+ *   complete      the WAL continues the state to its end, and no file shows a later write
+ *   incomplete    entries after the state are missing
+ *   unavailable   there is no such state
+ */
+export type Continuation = "complete" | "incomplete" | "unavailable";
+
+export interface StartFacts {
+  /** False if the files are usable as they are, and only the other members have failed. */
+  readonly isDamaged: boolean;
+  /** Unavailable unless it passes its checksums, which a database that etcd wrote does not have. */
+  readonly database: Continuation;
+  /** Unavailable without --snapshot. */
+  readonly snapshot: Continuation;
+  /** Unavailable unless the WAL begins with the creation of the cluster. */
+  readonly emptyStore: Continuation;
+  /** What the database file still has. A root page leads to the users, leases and members. */
+  readonly pages: "root page" | "only records" | "none";
+}
+
+export function chooseStart({
+  isDamaged,
+  database,
+  snapshot,
+  emptyStore,
+  pages,
+}: StartFacts): Start {
+  if (!isDamaged || database === "complete") return "database";
+  if (snapshot === "complete") return "snapshot";
+  // The pages show what the requests really did, whereas a replay applies this version's rules.
+  if (pages === "root page") return "pages";
+  if (emptyStore === "complete") return "empty store";
+  // Entries are missing, and the pages may have their records.
+  if (pages === "only records") return "pages";
+  if (snapshot === "incomplete") return "snapshot";
+  return emptyStore === "incomplete" ? "empty store" : "pages";
+}
+
+/**
+ * One or two keys can differ because of damage, or because their puts failed.
+ * @fixed because it decides which foreign files are noticed
+ */
+const MIN_DIFFERING_KEYS = 3;
+
+/** How a database or a snapshot compares with the entries that should have led to it. */
+export interface LogComparison {
+  /** The ID of the last request. It is unknown if etcd wrote the file, or the WAL lacks the entry. */
+  readonly lastRequest: "same" | "different" | "unknown";
+  /** True if the WAL's entry at the file's index is from a later term than the file. */
+  readonly hasOlderTerm: boolean;
+  /** Of the keys that the entries put, how many have such a value in the file, and how many not. */
+  readonly matchingKeys: number;
+  readonly differingKeys: number;
+}
+
+/** Returns why a file and the WAL visibly do not belong together, as a clause about the file. */
+export function findLogMismatch(comparison: LogComparison): string | undefined {
+  const { lastRequest, hasOlderTerm, matchingKeys, differingKeys } = comparison;
+  if (hasOlderTerm) return "its last entry is from an earlier term than the WAL's";
+  if (lastRequest === "different") return "its last request is not the one in the WAL";
+  if (lastRequest === "same") return undefined;
+  const lacksMost = differingKeys >= MIN_DIFFERING_KEYS && differingKeys > matchingKeys;
+  return lacksMost ? "it lacks most of the writes that it should have from the WAL" : undefined;
+}
+
+export interface SnapshotFacts {
+  /** True if its members include neither this member nor its peers. */
+  readonly hasOtherMembers: boolean;
+  /** True if its revision is below the one at which this member was restored. */
+  readonly predatesRestore: boolean;
+  /** True if it has later entries than the WAL, although no file shows that the WAL has lost any. */
+  readonly isAheadOfWal: boolean;
+  /** How many of the last revisions that the database's pages have too differ from those. */
+  readonly differingLastRecords: number;
+}
+
+/** Returns why a snapshot visibly does not belong to the member's files, as a clause about it. */
+export function findSnapshotMismatch(facts: SnapshotFacts): string | undefined {
+  if (facts.hasOtherMembers) return "it lists other members";
+  if (facts.predatesRestore) return "it is from before this member was restored";
+  if (facts.isAheadOfWal) return "it is ahead of the WAL";
+  if (facts.differingLastRecords >= MIN_DIFFERING_KEYS)
+    return "it has other records than the database at the same revisions";
+  return undefined;
+}
+
+/** What a replay has done with users and roles. */
+export interface ReplayedUsers {
+  readonly hasChangedUsers: boolean;
+  /** True if a request came from a user, or at an auth revision, that the state did not have. */
+  readonly hasUnknownUser: boolean;
+  /** True if an authenticated request was made at exactly the state's auth revision. */
+  readonly hasKnownUser: boolean;
+}
+
+/**
+ * etcd also logs the requests that it denies. A replay that starts from the wrong users, such as
+ * none, would permit them, so its result is discarded unless the WAL agrees with those users.
+ *
+ * @param isSameLog true if the state is known to be the one that the WAL continues
+ */
+export function mayKeepReplay(isSameLog: boolean, users: ReplayedUsers): boolean {
+  if (isSameLog) return true;
+  return !users.hasUnknownUser && (users.hasKnownUser || !users.hasChangedUsers);
+}
+
+/** What the files show about authentication, if some entries cannot be replayed. */
+export interface AccessFacts {
+  /** The recovered users and roles are as of this entry, or 0 if they are lost. */
+  readonly usersIndex: number;
+  /** The last entry that any file has. */
+  readonly lastIndex: number;
+  readonly checksum: "valid" | "invalid" | "none";
+  /** True if the recovered users include root, but authentication is off. */
+  readonly isDisabled: boolean;
+  /** True if a later, incomplete version of the users has authentication enabled. */
+  readonly isEnabledLater: boolean;
+  /** True if a request was made at a higher auth revision than the recovered one. */
+  readonly isBehindLog: boolean;
+  /** The last entry that suggests that authentication is enabled, or 0. */
+  readonly lastAuthIndex: number;
+}
+
+/** Reports whether authentication must be enabled, whatever the recovered setting says. */
+export function needsAuth(facts: AccessFacts): boolean {
+  const { usersIndex, checksum, isDisabled, isEnabledLater, isBehindLog, lastAuthIndex } = facts;
+  if (isBehindLog || isEnabledLater || lastAuthIndex > usersIndex) return true;
+  // One flipped bit would look like a setting that an administrator has turned off.
+  if (!isDisabled || checksum === "valid") return false;
+  return checksum === "invalid" || lastAuthIndex > 0;
+}
+
+/** Returns what may be wrong with the users and roles of a cluster that has some, as a clause. */
+export function findAccessProblem(facts: AccessFacts): string | undefined {
+  const { usersIndex, lastIndex, checksum, isBehindLog } = facts;
+  if (usersIndex === 0) return "some or all of them are lost";
+  if (usersIndex < lastIndex || isBehindLog)
+    return `they are as of entry ${usersIndex}, so deleted users and old passwords may be back`;
+  return checksum === "valid" ? undefined : "no checksum confirms that they are undamaged";
+}
