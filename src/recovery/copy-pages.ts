@@ -134,7 +134,8 @@ export function* copyRecords(
       !record.isVerified &&
       bytes.length > 0 &&
       !log.hasPutWithoutValue(key);
-    const isContradicted = isUnlogged && log.covers(main, main);
+    const latestIndex = (isCurrent && scan.roots[0]?.index) || Infinity;
+    const isContradicted = isUnlogged && log.covers(main, latestIndex);
     const isEntryLost = isUnlogged && !isContradicted && log.hasMatchBefore(main);
     if (
       isEntryLost &&

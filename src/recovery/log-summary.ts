@@ -37,6 +37,11 @@ interface LoggedPut {
   readonly isOnlyWrite: boolean;
 }
 
+/** Reports whether the WAL seems to begin with the cluster's creation, and so with an empty store. */
+export function beginsAtCreation(wal: WalScan): boolean {
+  return !wal.mayBeRestored && reachFrom(wal, 0) > 0;
+}
+
 /** Yields the readable entries in (`after`, `last`], and reports the progress. */
 export function* entriesOf(
   { onProgress }: RebuildDeps,
@@ -199,13 +204,18 @@ export class LogSummary {
     return { from, to };
   }
 
-  /** Reports whether the WAL certainly has the entries that created these revisions. */
-  covers(from: number, to: number): boolean {
+  /**
+   * Reports whether the WAL has the entry that created a revision.
+   * @param latestIndex the last entry that can have created it, if no later record matches one
+   */
+  covers(revision: number, latestIndex: number): boolean {
     const revisions = this.#revisions;
-    const first =
-      this.#indexes[partitionPoint(revisions.length, (at) => revisions[at]! <= from) - 1];
-    const last = this.#indexes[partitionPoint(revisions.length, (at) => revisions[at]! < to)];
-    return first !== undefined && last !== undefined && reachFrom(this.#wal, first) >= last;
+    const next = partitionPoint(revisions.length, (at) => revisions[at]! < revision);
+    const previous = revisions[next] === revision ? next : next - 1;
+    const first = this.#indexes[previous] ?? (beginsAtCreation(this.#wal) ? 0 : undefined);
+    return (
+      first !== undefined && reachFrom(this.#wal, first) >= (this.#indexes[next] ?? latestIndex)
+    );
   }
 
   /**

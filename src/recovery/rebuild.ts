@@ -12,7 +12,7 @@ import type { Commit, Inspection } from "../server/recovery/inspect/inspection.t
 import { checkDiskSpace } from "../storage/disk-space.ts";
 import { reachFrom } from "../storage/wal/scan.ts";
 import { restrictAccess } from "./access.ts";
-import { entriesOf, LogSummary } from "./log-summary.ts";
+import { beginsAtCreation, entriesOf, LogSummary } from "./log-summary.ts";
 import { Losses } from "./losses.ts";
 import { redo } from "./redo.ts";
 import { type Replayed, replay } from "./replay.ts";
@@ -57,14 +57,15 @@ function startFactsOf(sources: Sources): StartFacts {
   const { wal } = inspection;
   const from = (index: number): Continuation =>
     walLoss === undefined && reachFrom(wal, index) >= lastIndex ? "complete" : "incomplete";
-  const isWalWhole = reachFrom(wal, 0) > 0 || (wal.isEndIntact && wal.lastIndex === 0);
+  // A member that has never had an entry has nothing to lose.
+  const isUnused = wal.isEndIntact && wal.lastIndex === 0;
   const hasRecords = pages.leaves.some(({ page }) => page !== undefined);
   return {
     isDamaged,
     database:
       database?.hasChecksums && database.appliedIndex ? from(database.appliedIndex) : "unavailable",
     snapshot: snapshot ? from(snapshot.appliedIndex ?? 0) : "unavailable",
-    emptyStore: isWalWhole && !wal.mayBeRestored ? from(0) : "unavailable",
+    emptyStore: beginsAtCreation(wal) || isUnused ? from(0) : "unavailable",
     pages: pages.roots[0]?.index ? "root page" : hasRecords ? "only records" : "none",
   };
 }

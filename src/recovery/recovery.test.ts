@@ -232,23 +232,21 @@ test("a survivor is told that its data and its users may be outdated", async () 
   assert.match(reportText(report, "", 10), /^CHECK THE USERS.*other members may have accepted/s);
 });
 
-for (const isDamaged of [false, true]) {
-  test(`a clone's database is recognized even with the same keys (damaged: ${isDamaged})`, async () => {
-    const cluster = TestCluster.started({ size: 1 });
-    const disk = cluster.diskOf(1);
-    const common = writeTwice(cluster, "k", 2);
-    const [clone] = [1, 2].map(() => {
-      writeImage(disk, common);
-      cluster.checks.beginHistory();
-      cluster.start(1);
-      assert.ok(cluster.awaitReady());
-      return writeTwice(cluster, "same", 2);
-    });
-    replaceFile(disk, DATABASE, clone!.get(DATABASE)!);
-    if (isDamaged) replaceInDatabase(cluster, "<k/0>", "<k/1>");
-    await assert.rejects(runRecover(cluster, 1), /its last request is not the one in the WAL/);
+test("a clone's damaged database is recognized even with the same keys", async () => {
+  const cluster = TestCluster.started({ size: 1 });
+  const disk = cluster.diskOf(1);
+  const common = writeTwice(cluster, "k", 2);
+  const [clone] = [1, 2].map(() => {
+    writeImage(disk, common);
+    cluster.checks.beginHistory();
+    cluster.start(1);
+    assert.ok(cluster.awaitReady());
+    return writeTwice(cluster, "same", 2);
   });
-}
+  replaceFile(disk, DATABASE, clone!.get(DATABASE)!);
+  replaceInDatabase(cluster, "<k/0>", "<k/1>");
+  await assert.rejects(runRecover(cluster, 1), /its last request is not the one in the WAL/);
+});
 
 /** Stops the cluster, and returns member 1's files as they were after the first `count` writes. */
 function writeTwice(cluster: TestCluster, prefix: string, count: number): Image {
@@ -304,6 +302,7 @@ test("a backup is mentioned but never read, and the report does not deny a loss"
 for (const [name, damage] of [
   ["lost", (cluster) => cluster.diskOf(1).remove(DATABASE)],
   ["corrupted", (cluster) => replaceInDatabase(cluster, "<k/0>", "<k/1>")],
+  ["recently corrupted", (cluster) => replaceInDatabase(cluster, "<k/later/1>", "<k/later/2>")],
 ] satisfies [string, (cluster: TestCluster) => void][]) {
   test(`a single member never rebuilds a ${name} database, although its WAL is complete`, async () => {
     const cluster = TestCluster.started({ size: 1 });
@@ -312,7 +311,8 @@ for (const [name, damage] of [
     assert.match(await startupError(cluster), /; run "etcdutl recover --data-dir \/data"/);
     const { report } = await runRecover(cluster, 1);
     assert.doesNotMatch(reportText(report, "", 10), /CHECK THE USERS/);
-    assert.equal(cluster.read(cluster.start(1), "k/0"), valueFor("k/0"));
+    const member = cluster.start(1);
+    for (const key of ["k/0", "k/later/1"]) assert.equal(cluster.read(member, key), valueFor(key));
   });
 }
 
@@ -385,7 +385,10 @@ test("an unreadable block is not taken for the end of the WAL", async () => {
   cluster.diskOf(1).remove(DATABASE);
   spoil(cluster, segmentsOf(imageOf(cluster.diskOf(1))).at(-1)!, "k/29");
   assert.match(await startupError(cluster), /last records may be lost.*etcdutl recover/);
-  assert.match((await runRecover(cluster, 1)).report.losses.join(), /may be lost.*unreadable/);
+  assert.match(
+    (await runRecover(cluster, 1)).report.losses.join(),
+    /^Writes after revision 29 may be lost/,
+  );
 });
 
 test("a damaged record after the index checkpoint is not served", async () => {

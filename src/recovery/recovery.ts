@@ -52,6 +52,7 @@ import { encodeMetadata } from "../wire/generated/messages/etcdserver.ts";
 import { ConfChangeType, EntryType } from "../wire/generated/messages/raft.ts";
 import { type AlarmMember, AlarmType } from "../wire/generated/messages/rpc-maintenance.ts";
 import { displayName } from "../wire/health-report.ts";
+import { beginsAtCreation } from "./log-summary.ts";
 import { copyMemberData, oldDataPath, partialCopyPath } from "./old-data.ts";
 import { rebuild } from "./rebuild.ts";
 import { hasLosses, type RecoveryReport, reportOn } from "./report.ts";
@@ -276,7 +277,7 @@ export class Recovery {
     if (bumpRevision === 0) return revision + Number(hasGaps);
     const { wal, records } = inspection;
     // A WAL that reaches back to the cluster's creation shows that there was no earlier bump.
-    const isOriginal = !wal.mayBeRestored && reachFrom(wal, 0) > 0;
+    const isOriginal = beginsAtCreation(wal);
     // To exceed lost bumps, start from the time in milliseconds, plus one bump per recovery.
     const byClock =
       Math.ceil(this.#deps.clock.wallMs()) + Math.floor(term / TERM_BUMP) * bumpRevision;

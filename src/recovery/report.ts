@@ -6,6 +6,7 @@ import type { Inspection } from "../server/recovery/inspect/inspection.ts";
 import { ROOT } from "../state/auth/auth-store.ts";
 import type { State } from "../state/state.ts";
 import { reachFrom } from "../storage/wal/scan.ts";
+import { beginsAtCreation } from "./log-summary.ts";
 import type { KeyProblem, RevisionRange } from "./losses.ts";
 import { commit, liveSlots, type RebuildDeps, withScratch } from "./scratch.ts";
 import type { Rebuilt } from "./sources.ts";
@@ -143,7 +144,7 @@ function notesOn(inspection: Inspection, rebuilt: Rebuilt, options: ReportOption
 
 /** Returns undefined unless the WAL seems to have every entry since the cluster's creation. */
 function walAloneAdvice({ wal, database }: Inspection, { start }: Rebuilt): string | undefined {
-  const isWhole = !wal.mayBeRestored && wal.isEndIntact && reachFrom(wal, 0) === wal.lastIndex;
+  const isWhole = beginsAtCreation(wal) && wal.isEndIntact && reachFrom(wal, 0) === wal.lastIndex;
   if (!isWhole || start !== "pages" || !database.exists) return undefined;
   return `The WAL begins with the cluster's creation. To replay it alone, move ${database.path} away and repeat this command.`;
 }
