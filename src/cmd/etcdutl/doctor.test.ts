@@ -137,7 +137,7 @@ test("doctor finds a changed byte in a database page", async () => {
   assert.ok(out.includes(`ERROR ${DATABASE}`), out);
 });
 
-test("doctor reports a WAL and a database that do not match", async () => {
+test("doctor notes that the only member's database is ahead of its WAL", async () => {
   const disk = stoppedMember();
   const other = new TestCluster({ seed: 2, size: 1 });
   const member = other.start(1);
@@ -153,8 +153,8 @@ test("doctor reports a WAL and a database that do not match", async () => {
   file.truncate(copy.length);
   file.writeBlocking(copy, 0);
   const { code, out } = await doctor(newDisk, "/data");
-  assert.equal(code, 1);
-  assert.match(out, /the log is older than the database/);
+  assert.equal(code, 0);
+  assert.match(out, /NOTE.*the log is older than the database.*continues from the database/s);
 });
 
 test("doctor accepts a member that was restored with --bump-revision", async () => {

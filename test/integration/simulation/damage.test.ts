@@ -375,7 +375,7 @@ test("a quarantined member without its WAL does not start a new cluster", async 
 });
 
 test("a snapshot of an earlier cluster with the same IDs is rejected", async () => {
-  const earlier = TestCluster.started({ size: 1 });
+  const earlier = TestCluster.started({ size: 1, seed: 2 });
   earlier.putMany(earlier.leader!, KEY_COUNT - 5);
   assert.ok(earlier.awaitResponses());
   earlier.stop(1);
@@ -468,9 +468,9 @@ for (const hasLoss of [true, false]) {
 }
 
 for (const isQuarantined of [false, true]) {
-  test(`a damaged database is not combined with a clone's WAL (quarantined: ${isQuarantined})`, async () => {
-    const [other, outage] = ["one", "two"].map((value) => {
-      const made = new Outage({ size: 1 });
+  test(`a damaged database is not combined with another cluster's WAL (quarantined: ${isQuarantined})`, async () => {
+    const [other, outage] = ["one", "two"].map((value, seed) => {
+      const made = new Outage({ size: 1, seed });
       const member = made.cluster.start(1);
       assert.ok(made.cluster.awaitReady());
       made.cluster.put(member, "key", value);

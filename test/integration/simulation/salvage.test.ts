@@ -96,7 +96,7 @@ test("a hole in the WAL does not spoil a page scan that is complete", async () =
 
 test("pages that match their checksum are not combined with a WAL of another history", async () => {
   const { cluster } = written();
-  const other = written({}, [...KEYS.toReversed(), "foreign"]).cluster;
+  const other = written({ seed: 2 }, [...KEYS.toReversed(), "foreign"]).cluster;
   damage(cluster, (image) => {
     image.get(DATABASE)!.fill(0, 0, 8192);
     replaceWal(image, imageOf(other.diskOf(1)));
