@@ -86,8 +86,9 @@ export class Losses {
   ): void {
     const first = reachFrom(wal, index) + 1;
     const next = wal.runs.find(({ firstIndex }) => firstIndex > first)?.firstIndex ?? lastIndex + 1;
+    const entries = next - 1 > first ? `entries ${first} to ${next - 1}` : `entry ${first}`;
     this.sentences.push(
-      `The WAL lacks entries ${first} to ${next - 1}, so any of the writes after revision ${revision} may be lost.`,
+      `The WAL lacks ${entries}, so any of the writes after revision ${revision} may be lost.`,
     );
     this.gaps.add(revision + 1, Infinity);
   }

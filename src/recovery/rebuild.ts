@@ -81,27 +81,19 @@ function* replayFrom(
   if (file !== undefined) yield* copyCommit(deps, sources, file);
   return yield* withScratch(deps, path, function* (scratch) {
     const index = scratch.backend.appliedIndex;
-    const isInUse = start === "database" && !sources.isDamaged;
-    const isSameLog =
-      isInUse ||
-      (file !== undefined &&
-        (yield* checkFitsLog(deps, sources, scratch, {
-          source: start === "snapshot" ? start : "database",
-          ...positionOf(file, scratch),
-        })));
+    const isSameLog = yield* checkStart(deps, sources, scratch, start);
     const replayed = yield* replay(deps, inspection, scratch, lastIndex);
     if (!mayKeepReplay(isSameLog, replayed)) return undefined;
     const afterGap =
       replayed.index < lastIndex
         ? yield* redoAfterGap(deps, sources, scratch, replayed)
         : undefined;
-    const name = file
-      ? `${start === "database" ? file.path : "the snapshot"}, as of entry ${index}`
-      : "an empty store";
     return {
       start,
       sources: [
-        name,
+        file
+          ? `${start === "snapshot" ? "the snapshot" : file.path}, as of entry ${index}`
+          : "an empty store",
         ...(replayed.index > index ? [`WAL entries ${index + 1} to ${replayed.index}`] : []),
         ...(afterGap ? ["the readable WAL entries after that, for their writes to keys"] : []),
       ],
@@ -113,6 +105,23 @@ function* replayFrom(
       access: afterGap?.access ?? { needsAuth: false, problem: undefined },
     };
   });
+}
+
+/**
+ * Returns true if the WAL is known to continue the state in `scratch`.
+ * @throws Error if it visibly does not
+ */
+function* checkStart(
+  deps: RebuildDeps,
+  sources: Sources,
+  scratch: Scratch,
+  start: Exclude<Start, "pages">,
+): Task<boolean> {
+  if (start === "empty store") return false;
+  // A startup would run on this database, so there is no better one.
+  if (!sources.isDamaged) return true;
+  const position = positionOf(sources[start]!, scratch);
+  return yield* checkFitsLog(deps, sources, scratch, { source: start, ...position });
 }
 
 function* copyCommit({ disk }: RebuildDeps, { inspection, path }: Sources, file: Commit): Task {

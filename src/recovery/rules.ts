@@ -79,7 +79,7 @@ export interface SnapshotFacts {
   readonly hasOtherMembers: boolean;
   /** True if its revision is below the one at which this member was restored. */
   readonly predatesRestore: boolean;
-  /** True if it has later entries than the WAL, although no file shows that the WAL has lost any. */
+  /** True if it is from a later term than the next entry, or ahead of a WAL that has lost nothing. */
   readonly isAheadOfWal: boolean;
   /** How many of the last revisions that the database's pages have too differ from those. */
   readonly differingLastRecords: number;

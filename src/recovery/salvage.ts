@@ -16,7 +16,7 @@ import type { Leaf, PageScan } from "../server/recovery/inspect/page-scan.ts";
 import { type Root, verifiedRecordsChecksum } from "../server/recovery/inspect/roots.ts";
 import type { Backend } from "../storage/backend.ts";
 import { checkDiskSpace } from "../storage/disk-space.ts";
-import { reachFrom } from "../storage/wal/scan.ts";
+import { reachFrom, termAt, type WalScan } from "../storage/wal/scan.ts";
 import { checksumOf, copyUsers, knownUsers, restrictAccess } from "./access.ts";
 import { type CopiedRecords, copyRecords, copySmallBuckets, surveyRecords } from "./copy-pages.ts";
 import { entriesOf, LogSummary } from "./log-summary.ts";
@@ -161,7 +161,7 @@ function* applyLog(
     sources: describeSources(sources, copied),
     index: Math.max(index, lastIndex),
     revision: replayed?.revision ?? copied.lastWholeRevision,
-    hasLatestBump: isSameLog || log.lastMatchedIndex > 0 || (index > 0 && wal.runs.length === 0),
+    hasLatestBump: isSameLog || isFromTimeOf(wal, copied),
     hasOlderRules: replayed?.hasOlderRules ?? false,
     losses,
     access,
@@ -184,6 +184,12 @@ function* checkPagesFitLog(
     requestId,
     isWellFormed,
   });
+}
+
+/** A restore or recovery begins a new WAL, so pages from the time of this one have its bump. */
+function isFromTimeOf(wal: WalScan, { index, log }: Copied): boolean {
+  if (wal.runs.length === 0) return index > 0;
+  return termAt(wal, index) !== undefined && log.lastMatchedIndex > 0;
 }
 
 /** Reports whether the last record is from the same commit as the users, leases and members. */

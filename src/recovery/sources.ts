@@ -11,6 +11,7 @@ import {
 import { type PageScan, scanPages } from "../server/recovery/inspect/page-scan.ts";
 import { findLoss, isForeign } from "../server/recovery/plan.ts";
 import { memberPaths } from "../storage/data-dir.ts";
+import { termAt } from "../storage/wal/scan.ts";
 import type { Access } from "./access.ts";
 import { compareWithLog, countDifferingLastRecords, type Position } from "./compare.ts";
 import type { Losses } from "./losses.ts";
@@ -110,10 +111,12 @@ function* checkSnapshot(deps: RebuildDeps, sources: Sources, snapshot: Commit): 
   const { wal, records } = inspection;
   yield* withScratch(deps, snapshot.path, function* (scratch) {
     const { backend, state } = scratch;
+    const { appliedIndex, term } = backend;
+    const hasLaterTerm = term > (termAt(wal, appliedIndex + 1) ?? term);
     const mismatch = findSnapshotMismatch({
       hasOtherMembers: isForeign(inspection, snapshot),
       predatesRestore: state.mvcc.currentRevision < (records.restored?.revision ?? 0),
-      isAheadOfWal: backend.appliedIndex > wal.lastIndex && walLoss === undefined,
+      isAheadOfWal: hasLaterTerm || (appliedIndex > wal.lastIndex && walLoss === undefined),
       differingLastRecords: yield* runInSlices(
         deps.clock,
         countDifferingLastRecords(pages, backend),
