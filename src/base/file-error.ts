@@ -62,3 +62,7 @@ export class FileError extends Error {
     this.path = path;
   }
 }
+
+export function isPermissionError(error: unknown): boolean {
+  return error instanceof Error && "code" in error && error.code === "EACCES";
+}

@@ -38,8 +38,12 @@ export function* compareWithLog(
   const isComparable = term <= loggedTerm;
   // Puts fail during an alarm.
   const hasAlarm = scratch.state.alarms.list(AlarmType.NONE).length > 0;
+  // Entries that the WAL lacks may have changed the same keys again.
+  const hasLastEntries = isComparable && index <= inspection.wal.lastIndex;
   const keys =
-    isComparable && isWellFormed && !hasAlarm ? yield* compareKeys(inspection, scratch, index) : [];
+    hasLastEntries && isWellFormed && !hasAlarm
+      ? yield* compareKeys(inspection, scratch, index)
+      : [];
   const matchingKeys = keys.filter(Boolean).length;
   return {
     lastRequest: isComparable ? yield* compareRequestId(inspection, position) : "unknown",
@@ -57,9 +61,7 @@ function* compareKeys(
 ): Steps<boolean[]> {
   const matches = new Map<string, boolean>();
   // A hole may hide later writes to the same keys.
-  const firstRun = wal.runs.find(
-    ({ firstIndex }) => reachFrom(wal, firstIndex) >= Math.min(index, wal.lastIndex),
-  );
+  const firstRun = wal.runs.find(({ firstIndex }) => reachFrom(wal, firstIndex) >= index);
   const after = Math.max(index - COMPARED_ENTRIES, (firstRun?.firstIndex ?? Infinity) - 1);
   for (const entry of readEntries(disk, wal, { after, last: index })) {
     yield 5 + (entry.data.length >> 10);

@@ -3,6 +3,7 @@
 
 import type { Task } from "../io/task.ts";
 import type { Inspection } from "../server/recovery/inspect/inspection.ts";
+import { findHole } from "../server/recovery/plan.ts";
 import { ROOT } from "../state/auth/auth-store.ts";
 import type { State } from "../state/state.ts";
 import { reachFrom } from "../storage/wal/scan.ts";
@@ -90,16 +91,21 @@ export function reportOn(
 }
 
 function addLostEnd(
-  { wal }: Inspection,
+  inspection: Inspection,
   { losses, revision }: Rebuilt,
   options: ReportOptions,
 ): void {
-  // A crash alone does not damage a database, so such a write may have been acknowledged.
-  const isTorn = options.isDamaged && wal.tornOffset !== undefined;
-  const reason = options.walLoss ?? (isTorn ? "the WAL ends with an incomplete write" : undefined);
+  const reason = options.walLoss ?? (options.isDamaged ? findOpenEnd(inspection) : undefined);
   if (reason === undefined) return;
   losses.sentences.push(`Writes after revision ${revision} may be lost: ${reason}.`);
   losses.gaps.add(revision + 1, Infinity);
+}
+
+/** Returns a weaker sign of lost writes, which counts only if the files are damaged. */
+function findOpenEnd(inspection: Inspection): string | undefined {
+  const { runs, tornOffset } = inspection.wal;
+  if (tornOffset !== undefined) return "the WAL ends with an incomplete write";
+  return runs.length > 0 ? findHole(inspection)?.problem : undefined;
 }
 
 /** For users that are undamaged, and as recent as the files. */

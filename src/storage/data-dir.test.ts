@@ -85,6 +85,19 @@ describe("DataDir", () => {
     assert.deepEqual(disk.list(directory.snapDirectory), ["db"]);
   });
 
+  it("tolerates another user's temporary files and .snap files, as etcd does", () => {
+    const { disk } = setUp();
+    const { snapDirectory } = DataDir.open(disk, silentLogger, NO_WAL_DIR);
+    const snapName = "0000000000000001-0000000000000001.snap";
+    for (const name of [snapName, "tmp"])
+      disk.open(`${snapDirectory}/${name}`, { mode: "create" }).close();
+    disk.failAt("remove", 1, "EACCES");
+    const directory = DataDir.open(disk, silentLogger, NO_WAL_DIR);
+    disk.failAt("open", 1, "EACCES");
+    assert.equal(directory.checkSnapshots({ renames: true }), 1);
+    assert.deepEqual(disk.list(snapDirectory), [`${snapName}.broken`, "tmp"]);
+  });
+
   it("reports an unusable directory with etcd's message", () => {
     const { disk } = setUp();
     disk.failAt("makeDirectory", 1, "EROFS");

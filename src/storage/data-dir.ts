@@ -12,6 +12,7 @@
 // files, which are unreadable `.snap` files that were renamed.
 
 import { dirname } from "node:path/posix";
+import { isPermissionError } from "../base/file-error.ts";
 import type { Steps } from "../base/job.ts";
 import type { Logger } from "../base/log.ts";
 import type { Disk, Done } from "../io/io.ts";
@@ -193,8 +194,15 @@ export function makeDirectoryDurably(disk: Disk, path: string): void {
 function removeTempFiles(disk: Disk, log: Logger, snap: string): void {
   for (const name of disk.list(snap)) {
     if (!name.startsWith("tmp") && !name.startsWith("db.tmp")) continue;
-    disk.remove(`${snap}/${name}`);
-    log.info("removed temp file", { path: `${snap}/${name}` });
+    const path = `${snap}/${name}`;
+    try {
+      disk.remove(path);
+      log.info("removed temp file", { path });
+    } catch (error) {
+      // Another user's directory is not one of ours, and does no harm.
+      if (!isPermissionError(error)) throw error;
+      log.warn("failed to remove temp file", { path, error });
+    }
   }
 }
 

@@ -35,6 +35,8 @@ export interface LocalRecord<Value> {
   readonly description: string;
   readonly belongsTo: RecordScope;
   readonly ifCorrupted: CorruptionPolicy<Value>;
+  /** True if every startup writes it again, so that a file that cannot be read does not matter. */
+  readonly isRewritten?: true;
   /** Parses a file that an operator has written. Returns undefined for any other text. */
   readonly parseEdited?: (text: string) => Value | undefined;
 }
@@ -155,6 +157,7 @@ export const Records: {
       "The paths of the peer certificates, with which [`etcdutl recover`](integrity.md#recovery-from-quorum-loss) probes the other members",
     belongsTo: "directory",
     ifCorrupted: { action: "discard", effect: "the next startup writes it again" },
+    isRewritten: true,
   },
   restored: {
     fileName: "quorate-restored",

@@ -92,6 +92,9 @@ test("a read error hides only a dispensable record", () => {
   const { disk, records } = filled();
   disk.failAt("open", 1, "EIO");
   assert.equal(records.read(Records.timeline), undefined);
+  overwriteFile(disk, records.pathOf(Records.peerTls), Buffer.from("written by root"));
+  disk.failAt("open", 1, "EACCES");
+  assert.equal(records.read(Records.peerTls), undefined);
   disk.failAt("open", 1, "EIO");
   assert.throws(() => records.read(Records.incarnation), { code: "EIO" });
 });

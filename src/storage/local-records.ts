@@ -94,7 +94,8 @@ export class LocalRecords {
       // A bad sector in a dispensable record should not stop the member. That excludes the
       // directory's records, because a transient error must not make a member forget its ID.
       const isDispensable =
-        record.ifCorrupted.action === "discard" && record.belongsTo !== "directory";
+        record.isRewritten ||
+        (record.ifCorrupted.action === "discard" && record.belongsTo !== "directory");
       if (!isDispensable) throw error;
       return { kind: "corrupted", problem: (error as Error).message };
     }

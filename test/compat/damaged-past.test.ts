@@ -282,6 +282,31 @@ for (const version of VERSIONS) {
   });
 }
 
+for (const version of VERSIONS) {
+  test(`a live copy of etcd ${version} starts, and etcd can take it over`, async () => {
+    const [dataDir, ports] = [`${root}/live-${version}`, await freePorts()];
+    const images: Image[] = [];
+    for (const [round, program] of [
+      etcdBinary(version),
+      etcdBinary(version),
+      OUR_ETCD,
+      etcdBinary(version.startsWith("3.5") || version === "3.4" ? "3.5" : "3.7"),
+    ].entries()) {
+      if (program === OUR_ETCD) {
+        // The copy has read the WAL one write earlier than the database.
+        const oldWal = [...images[0]!].filter(([name]) => name.endsWith(".wal"));
+        writeImage(new NodeDisk(), dataDir, new Map([...images[1]!, ...oldWal]));
+      }
+      const member = await MemberProcess.start(program, dataDir, ports, FAST_FLAGS);
+      const { header } = await member.client.kv
+        .put({ key: Buffer.from("key") })
+        .finally(() => member.stop());
+      assert.equal(header!.revision, 2 + round);
+      images.push(readImage(new NodeDisk(), dataDir));
+    }
+  });
+}
+
 test("denied requests stay denied if etcd began a new WAL on a restored database", async () => {
   const [dataDir, ports] = [`${root}/new-wal`, await freePorts()];
   const flags = [...FAST_FLAGS, "--snapshot-count=3"];

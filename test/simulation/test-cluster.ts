@@ -290,7 +290,13 @@ export class TestCluster {
     },
     restarting: (node) => {
       for (const feature of this.#features) feature.restarting?.(node);
-      node.stop(() => this.launch(node.number, node.options));
+      node.stop(() => {
+        try {
+          this.launch(node.number, node.options);
+        } catch (error) {
+          this.onFatal(node.number, error as Error);
+        }
+      });
     },
     stopped: (node) => this.checks.stopped(node),
     exited: (node, error) => this.onFatal(node.number, error),

@@ -166,7 +166,7 @@ export function lostEntriesProblem(acknowledgedIndex: number, lastIndex: number)
 }
 
 /** Looks for damage in the part of the WAL that startup reads. */
-function findHole({ wal, options }: Inspection): Damage | undefined {
+export function findHole({ wal, options }: Inspection): Damage | undefined {
   const error = wal.holes.find(({ isObsolete }) => !isObsolete)?.error;
   if (error !== undefined) return { path: error.path, problem: error.problem };
   const path = memberPaths(options).wal;

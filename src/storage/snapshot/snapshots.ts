@@ -6,6 +6,7 @@
 //   ….broken                an unreadable `.snap` file that was renamed
 
 import { crc32c } from "../../base/crc32c.ts";
+import { isPermissionError } from "../../base/file-error.ts";
 import { STEP_US, type Steps } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import { type Disk, type Done, removeQuietly } from "../../io/io.ts";
@@ -97,10 +98,21 @@ export function readSnapshot(disk: Disk, path: string): LoadedSnapshot {
   }
 }
 
-/** Returns an error for each `.snap` file that is corrupted. A member can start without them. */
+/**
+ * Returns an error for each `.snap` file that is corrupted or belongs to another user. A member can
+ * start without them.
+ */
 export function findBrokenSnapshots(disk: Disk, directory: string): SnapError[] {
   return listSnapshots(disk, directory)
-    .map((name) => tryReadSnapshot(disk, `${directory}/${name}`))
+    .map((name) => {
+      const path = `${directory}/${name}`;
+      try {
+        return tryReadSnapshot(disk, path);
+      } catch (error) {
+        if (isPermissionError(error)) return new SnapError(path, undefined, "permission denied");
+        throw error;
+      }
+    })
     .filter((result) => result instanceof SnapError);
 }
 

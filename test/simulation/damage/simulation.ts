@@ -231,7 +231,16 @@ export class DamageSimulation {
     writeImage(disk, image);
 
     const looksIntact = after !== undefined && after.end !== before.end;
-    if (looksIntact && !this.#hasTrace(disk, names, after.lastIndex)) {
+    // The only member continues from a database that is ahead of its WAL, as it would from a live copy.
+    const appliedIndex = readCredibleIndex(disk, names);
+    const isLiveCopy = this.#cluster.size === 1 && appliedIndex > (after?.lastIndex ?? Infinity);
+    if (looksIntact && isLiveCopy && !this.#hasLaterWrites(disk, after.lastIndex)) {
+      this.#traceIndex = appliedIndex;
+    } else if (
+      looksIntact &&
+      appliedIndex <= after.lastIndex &&
+      !this.#hasLaterWrites(disk, after.lastIndex)
+    ) {
       this.outcomes.add("a loss without a trace");
       if (this.#cluster.size > 1) {
         // Raft promises nothing in this case, so draw another fault.
@@ -249,18 +258,11 @@ export class DamageSimulation {
       this.#cluster.checks.expectWrongData(at);
   }
 
-  #hasTrace(disk: SimDisk, names: readonly string[], lastIndex: number): boolean {
+  #hasLaterWrites(disk: SimDisk, lastIndex: number): boolean {
     const image = imageOf(disk);
     const lost = this.#versions.flatMap(
       ({ index = 0, value }) => (index > lastIndex && value) || [],
     );
-    // A flipped bit may be in the applied index itself.
-    const isCredible = !names.includes("db-bit") && (image.get(DATABASE)?.length ?? 0) > 16_384;
-    try {
-      if (isCredible && readAppliedIndex({ disk, path: DATABASE }) > lastIndex) return true;
-    } catch (error) {
-      if (!(error instanceof CorruptionError || error instanceof UnusableDataError)) throw error;
-    }
     const segment = image.get(segmentsOf(image).at(-1)!)!;
     const found = lost.map((value) => (segment.includes(value) ? "+" : "-"));
     return found.join("").includes("+".repeat(WRITES_AS_EVIDENCE));
@@ -345,6 +347,17 @@ export class DamageSimulation {
     );
     require(revision >= required, Rule.ReportsLoss, () => `revision ${revision} of ${required}`);
     this.#compare(member, revision, Rule.ReportsLoss);
+  }
+}
+
+/** Returns the database's applied index, or 0 if the faults may have changed it. */
+function readCredibleIndex(disk: SimDisk, names: readonly string[]): number {
+  if (names.includes("db-bit") || (imageOf(disk).get(DATABASE)?.length ?? 0) <= 16_384) return 0;
+  try {
+    return readAppliedIndex({ disk, path: DATABASE });
+  } catch (error) {
+    if (error instanceof CorruptionError || error instanceof UnusableDataError) return 0;
+    throw error;
   }
 }
 
