@@ -1,4 +1,5 @@
-// The users and roles of a database for which some entries cannot be replayed. Access fails closed.
+// The users and roles of a database for which some entries cannot be replayed. Access fails closed:
+// if any file shows authentication in use, the result has it enabled.
 //
 // etcd also logs the requests that it denies, and one wrong bit in the users would permit them. So
 // a request may change users only if their checksum is valid and the WAL continues them without a
@@ -74,7 +75,7 @@ export function knownUsers(
   { root, usersRoot, isSameLog, lastIndex }: SalvagedUsers,
 ): KnownUsers & { readonly index: number } {
   const found = usersRoot?.index ?? 0;
-  const reached = found && reachFrom(wal, found);
+  const reached = found === 0 ? 0 : reachFrom(wal, found);
   const isVerified = checksumOf(usersRoot) === "valid";
   const mayChange = isVerified && isSameLog && usersRoot === root && reached >= lastIndex;
   const nextChange = mayChange ? undefined : authChangeIndexes.find((at) => at > found);

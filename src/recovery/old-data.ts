@@ -7,7 +7,7 @@ import { type DataDirOptions, memberPaths } from "../storage/data-dir.ts";
 import { checkDiskSpace } from "../storage/disk-space.ts";
 import { copyFile, type RebuildDeps } from "./scratch.ts";
 
-/** The name identifies the end of the log, so that a repeated recovery makes no second copy. */
+/** The name identifies the end of the log, so that an intact member is copied only once. */
 export function oldDataPath(options: DataDirOptions, term: number, lastIndex: number): string {
   return `${memberPaths(options).member}.before-recovery-${term}-${lastIndex}`;
 }

@@ -4,7 +4,7 @@
 //   2. Choose what to start from (`chooseStart` in rules.ts).
 //   3. From an intact state, replay the WAL (replay.ts). If the WAL has a gap, repeat the writes
 //      after the gap, without changing any user (redo.ts).
-//   4. Without an intact state, salvage the database's pages instead (salvage.ts).
+//   4. If no intact state has every write that the pages may have, salvage those instead (salvage.ts).
 
 import { dirname } from "node:path/posix";
 import { runInSlices, type Task } from "../io/task.ts";
@@ -29,6 +29,7 @@ import {
   checkFitsLog,
   positionOf,
   type RebuildOptions,
+  type RebuildResult,
   type Rebuilt,
   readSources,
   type Sources,
@@ -43,13 +44,14 @@ export function* rebuild(
   deps: RebuildDeps,
   inspection: Inspection,
   options: RebuildOptions,
-): Task<Rebuilt & { readonly walLoss: string | undefined }> {
+): Task<RebuildResult> {
   const sources = yield* readSources(deps, inspection, options);
   const start = chooseStart(startFactsOf(sources));
   const replayed = start === "pages" ? undefined : yield* replayFrom(deps, sources, start);
   const rebuilt = replayed ?? (yield* salvage(deps, sources));
   yield* verifyFile(deps, options.path, "the recovered database");
-  return { ...rebuilt, walLoss: sources.walLoss };
+  const { walLoss, isSnapshotOfLog } = sources;
+  return { ...rebuilt, walLoss, isSnapshotOfLog, hasDiscardedReplay: rebuilt.start !== start };
 }
 
 function startFactsOf(sources: Sources): StartFacts {
@@ -118,9 +120,10 @@ function* checkStart(
   start: Exclude<Start, "pages">,
 ): Task<boolean> {
   if (start === "empty store") return false;
+  if (start === "snapshot") return sources.isSnapshotOfLog;
   // A startup would run on this database, so there is no better one.
   if (!sources.isDamaged) return true;
-  const position = positionOf(sources[start]!, scratch);
+  const position = positionOf(sources.database!, scratch);
   return yield* checkFitsLog(deps, sources, scratch, { source: start, ...position });
 }
 

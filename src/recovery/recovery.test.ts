@@ -24,7 +24,10 @@ import { CorruptionError } from "../base/corruption-error.ts";
 import { reportText } from "../cmd/etcdutl/recovery-report.ts";
 import { unlessDamaged } from "../server/recovery/inspect/damaged-reads.ts";
 import { readCommits } from "../server/recovery/inspect/inspection.ts";
-import { encodeAuthUserGrantRoleRequest } from "../wire/generated/messages/rpc-auth.ts";
+import {
+  encodeAuthRoleAddRequest,
+  encodeAuthUserGrantRoleRequest,
+} from "../wire/generated/messages/rpc-auth.ts";
 import { encodePutRequest } from "../wire/generated/messages/rpc-kv.ts";
 import { Paths } from "../wire/generated/services.ts";
 import { RequestField } from "../wire/internal-raft-request.ts";
@@ -193,6 +196,7 @@ test("an intact snapshot is accepted if nothing else is left, and only later wri
     reportText(report, "", 10),
     /^4 keys can be recovered.\nWrites after revision 5 may be lost/,
   );
+  assert.match(report.notes.join(), /Nothing confirms that the snapshot is from this cluster/);
 });
 
 test("a startup in quarantine keeps the evidence that the WAL was set back", async () => {
@@ -316,6 +320,21 @@ for (const [name, damage] of [
   });
 }
 
+test("users that no request confirms are not replayed into a lost database, and the report says so", async () => {
+  const cluster = TestCluster.started({ size: 1 });
+  const { admission } = cluster.member(1);
+  const request = encodeAuthRoleAddRequest({ name: "role" });
+  admission.writeInternal(RequestField.AuthRoleAdd, request, { settle() {}, fail() {} });
+  writeTwice(cluster, "k", 2);
+  cluster.diskOf(1).remove(DATABASE);
+  const text = reportText((await runRecover(cluster, 1)).report, "", 10);
+  assert.match(
+    text,
+    /^CHECK THE USERS.*4 keys can be recovered.*users and roles were not applied/s,
+  );
+  assert.doesNotMatch(text, /ALL OTHER KEYS/);
+});
+
 test("damage after a restore brings back neither older keys nor disabled authentication", async () => {
   const cluster = TestCluster.started({ size: 1, auth: false });
   const disk = cluster.diskOf(1);
@@ -354,6 +373,7 @@ test("the loss of a restored database is reported as total, and the revision sti
     reportText(report, "", 10),
     /10 keys can be recovered.\nALL OTHER KEYS ARE LOST.* 10 {2}"new\/"/s,
   );
+  assert.match(report.losses.join(), /The authentication setting is lost/);
   assert.ok(newRevision > mvcc.currentRevision);
 });
 

@@ -156,7 +156,7 @@ export class Recovery {
       path,
       isDamaged,
       hasSnapshot: snapshotPath !== undefined,
-      walLoss: rebuilt.walLoss,
+      expectsWal: true,
       hasOthers: inspection.members.length > 1 || uncommittedRemovals(inspection).length > 0,
     });
     const { hasLatestBump } = rebuilt;
@@ -218,6 +218,7 @@ export class Recovery {
       wal.hardState?.term ?? 0,
       wal.runs.at(-1)?.term ?? 0,
       backend.term,
+      // A damaged term may be too large to count from.
       (database.commits[0]?.term ?? 0) % 2 ** 40,
     );
     const oldIndex = Math.max(report.index, wal.lastIndex);
@@ -321,7 +322,7 @@ export class Recovery {
     const { name } = this.#options;
     const all = members.all();
     const matches = all.filter((one) =>
-      ids ? one.id === ids.memberId : one.name === (name ?? one.name),
+      ids ? one.id === ids.memberId : name === undefined || one.name === name,
     );
     if (ids === undefined) {
       if (all.length > 0 && matches.length !== 1) {
@@ -437,8 +438,7 @@ export function* recoverFile(
       path,
       isDamaged: true,
       hasSnapshot: false,
-      // A lone file is not expected to have a WAL.
-      walLoss: undefined,
+      expectsWal: false,
       hasOthers: false,
     });
     yield* withBackend(deps, path, function* (backend) {

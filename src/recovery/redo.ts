@@ -141,9 +141,12 @@ class RedoPass {
     const revisions = log.revisionsOf(entry.index);
     for (const compare of request.txn?.compare ?? []) this.#renumber(compare, revisions);
     // An outdated auth revision may mean a revoked token, or merely that the users changed later.
-    const hasUsers =
+    const areUsersKnown =
       this.#hasNoUsers || (users.knownFrom <= entry.index && entry.index <= users.knownUntil);
-    const header = { ...request.header, ...(!hasUsers && { authRevision: authStore.revision }) };
+    const header = {
+      ...request.header,
+      ...(!areUsersKnown && { authRevision: authStore.revision }),
+    };
     let data = encodeInternalRaftRequest({ ...request, header });
     if (olderKeys.length < keys.length) {
       // Only a delete can be repeated for some of its keys.
@@ -155,7 +158,7 @@ class RedoPass {
     yield* applyOffline(this.#state, scratch.backend, { ...entry, data });
     // Other users' permissions also depended on the keys that each lease had at that time.
     this.#isAuthorizationKnown &&=
-      hasUsers && (authStore.revision <= 1 || header.username === ROOT);
+      areUsersKnown && (authStore.revision <= 1 || header.username === ROOT);
     for (const key of keys.filter((one) => this.#revisionOf(one) > before)) {
       this.#redone.set(key, revisions.from);
       losses.addKey(key, this.#isAuthorizationKnown ? "stale" : "unauthorized");

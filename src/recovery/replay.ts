@@ -41,7 +41,7 @@ export function* replay(
   const found = {
     hasChangedUsers: false,
     hasUnknownUser: false,
-    hasKnownUser: false,
+    hasAuthenticatedRequest: false,
     hasOlderRules: false,
   };
   let pauseAtMs = clock.monotonicMs() + SLICE_MS;
@@ -50,7 +50,7 @@ export function* replay(
     const { isEnabled, revision } = authStore;
     if (request !== undefined) {
       found.hasUnknownUser ||= isFromUnknownUser(request, authStore);
-      found.hasKnownUser ||= isEnabled && request.header?.authRevision === revision;
+      found.hasAuthenticatedRequest ||= isEnabled && request.header?.authRevision === revision;
       found.hasOlderRules ||= hasOlderVersion(state) && !isClusterRequest(request);
     } else found.hasOlderRules ||= decodeLegacyRequest(entry.data) !== undefined;
     yield* applyOffline(state, backend, entry);

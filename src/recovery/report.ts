@@ -10,14 +10,15 @@ import { reachFrom } from "../storage/wal/scan.ts";
 import { beginsAtCreation } from "./log-summary.ts";
 import type { KeyProblem, RevisionRange } from "./losses.ts";
 import { commit, liveSlots, type RebuildDeps, withScratch } from "./scratch.ts";
-import type { Rebuilt } from "./sources.ts";
+import type { RebuildResult } from "./sources.ts";
 
 /** Bounds the memory for the counts, because every key may have a prefix of its own. */
 const MAX_PREFIXES = 10_000;
 /** The first level of a key, or the first two if it begins with a slash, as in /registry/pods/. */
 const PREFIX = /^(\/[^/]*)?(\/?[^/]*\/)|^/;
 
-export interface RecoveryReport extends Pick<Rebuilt, "start" | "sources" | "index" | "revision"> {
+export interface RecoveryReport
+  extends Pick<RebuildResult, "start" | "sources" | "index" | "revision"> {
   /** Keys and prefixes are latin1 strings. The empty prefix counts the remaining keys. */
   readonly keyCounts: ReadonlyMap<string, number>;
   /** The losses that were found, as sentences, besides those in `keys` and `gaps`. */
@@ -38,8 +39,8 @@ interface ReportOptions {
   readonly disablesAuth?: boolean;
   readonly isDamaged: boolean;
   readonly hasSnapshot: boolean;
-  /** What shows that the WAL has lost its last entries, if anything does. */
-  readonly walLoss: string | undefined;
+  /** False for a lone file, whose missing WAL is no loss. */
+  readonly expectsWal: boolean;
   /** True if the cluster had other members, which may have accepted later writes. */
   readonly hasOthers: boolean;
 }
@@ -55,7 +56,7 @@ export function hasLosses({ losses, keys, gaps }: RecoveryReport): boolean {
 export function reportOn(
   deps: RebuildDeps,
   inspection: Inspection,
-  rebuilt: Rebuilt,
+  rebuilt: RebuildResult,
   options: ReportOptions,
 ): Task<RecoveryReport> {
   return withScratch(deps, options.path, function* ({ backend, state }) {
@@ -64,8 +65,8 @@ export function reportOn(
     if (options.disablesAuth) authStore.disable();
     else if ((authStore.isEnabled || rebuilt.access.needsAuth) && !authStore.isRoot(ROOT)) {
       throw new Error(
-        "authentication was enabled, but the root user is lost. Pass --snapshot if you have one. " +
-          "Otherwise pass --disable-auth, and keep clients away until you have created the users " +
+        "authentication was enabled, but the root user is lost. Unless you have a snapshot with that " +
+          "user, pass --disable-auth, and keep clients away until you have created the users " +
           `and enabled it again. ${walAloneAdvice(inspection, rebuilt) ?? ""}`.trimEnd(),
       );
     }
@@ -92,10 +93,11 @@ export function reportOn(
 
 function addLostEnd(
   inspection: Inspection,
-  { losses, revision }: Rebuilt,
+  { losses, revision, walLoss }: RebuildResult,
   options: ReportOptions,
 ): void {
-  const reason = options.walLoss ?? (options.isDamaged ? findOpenEnd(inspection) : undefined);
+  if (!options.expectsWal) return;
+  const reason = walLoss ?? (options.isDamaged ? findOpenEnd(inspection) : undefined);
   if (reason === undefined) return;
   losses.sentences.push(`Writes after revision ${revision} may be lost: ${reason}.`);
   losses.gaps.add(revision + 1, Infinity);
@@ -103,24 +105,24 @@ function addLostEnd(
 
 /** Returns a weaker sign of lost writes, which counts only if the files are damaged. */
 function findOpenEnd(inspection: Inspection): string | undefined {
-  const { runs, tornOffset } = inspection.wal;
-  if (tornOffset !== undefined) return "the WAL ends with an incomplete write";
-  return runs.length > 0 ? findHole(inspection)?.problem : undefined;
+  if (inspection.wal.tornOffset !== undefined) return "the WAL ends with an incomplete write";
+  return findHole(inspection)?.problem;
 }
 
 /** For users that are undamaged, and as recent as the files. */
 function whyUsersMayDiffer(
-  { start, hasOlderRules }: Rebuilt,
+  { start, hasOlderRules, walLoss }: RebuildResult,
   options: ReportOptions,
 ): string | undefined {
-  if (options.walLoss !== undefined || options.hasOthers) return "their last changes may be lost";
+  if ((options.expectsWal && walLoss !== undefined) || options.hasOthers)
+    return "their last changes may be lost";
   if (hasOlderRules) return "an older etcd may have applied their changes differently";
   return start === "empty store"
     ? "they were created again from the requests in the WAL"
     : undefined;
 }
 
-function notesOn(inspection: Inspection, rebuilt: Rebuilt, options: ReportOptions): string[] {
+function notesOn(inspection: Inspection, rebuilt: RebuildResult, options: ReportOptions): string[] {
   const { database, records, members } = inspection;
   const { start, hasOlderRules, losses } = rebuilt;
   const isDatabaseUsed = start === "database" || start === "pages";
@@ -138,7 +140,9 @@ function notesOn(inspection: Inspection, rebuilt: Rebuilt, options: ReportOption
       !database.corruption &&
       members.length > 1 &&
       "The database is intact but quarantined, so it may have diverged from the other members.",
-    options.hasSnapshot && start === "database" && "The snapshot was not needed.",
+    options.hasSnapshot && snapshotNote(rebuilt),
+    rebuilt.hasDiscardedReplay &&
+      "The WAL's changes to users and roles were not applied, because nothing shows that they were permitted.",
     losses.hasAny && walAloneAdvice(inspection, rebuilt),
     records.lastBackup &&
       !options.hasSnapshot &&
@@ -148,10 +152,19 @@ function notesOn(inspection: Inspection, rebuilt: Rebuilt, options: ReportOption
   return notes.filter((note): note is string => Boolean(note));
 }
 
+function snapshotNote({ start, isSnapshotOfLog }: RebuildResult): string | undefined {
+  if (start === "database" || start === "empty store") return "The snapshot was not needed.";
+  if (isSnapshotOfLog) return undefined;
+  return "Nothing confirms that the snapshot is from this cluster. If it is not, the result mixes two clusters' keys and users.";
+}
+
 /** Returns undefined unless the WAL seems to have every entry since the cluster's creation. */
-function walAloneAdvice({ wal, database }: Inspection, { start }: Rebuilt): string | undefined {
+function walAloneAdvice(
+  { wal, database }: Inspection,
+  { start, hasDiscardedReplay }: RebuildResult,
+): string | undefined {
   const isWhole = beginsAtCreation(wal) && wal.isEndIntact && reachFrom(wal, 0) === wal.lastIndex;
-  if (!isWhole || start !== "pages" || !database.exists) return undefined;
+  if (!isWhole || start !== "pages" || hasDiscardedReplay || !database.exists) return undefined;
   return `The WAL begins with the cluster's creation. To replay it alone, move ${database.path} away and repeat this command.`;
 }
 

@@ -27,7 +27,8 @@ test("chooseStart", () => {
     [{ isDamaged: false, snapshot: "complete", pages: "root page" }, "database"],
     [{ database: "complete", snapshot: "complete", pages: "root page" }, "database"],
     [{ database: "incomplete", pages: "root page" }, "pages"],
-    [{ snapshot: "complete", pages: "root page" }, "snapshot"],
+    [{ snapshot: "complete", pages: "root page" }, "pages"],
+    [{ snapshot: "complete", emptyStore: "complete", pages: "only records" }, "snapshot"],
     [{ snapshot: "incomplete", pages: "only records" }, "pages"],
     [{ snapshot: "incomplete", emptyStore: "incomplete" }, "snapshot"],
     [{ emptyStore: "complete", pages: "root page" }, "pages"],
@@ -90,13 +91,13 @@ test("mayKeepReplay", () => {
   const none: ReplayedUsers = {
     hasChangedUsers: false,
     hasUnknownUser: false,
-    hasKnownUser: false,
+    hasAuthenticatedRequest: false,
   };
   const cases: [isSameLog: boolean, Partial<ReplayedUsers>, isKept: boolean][] = [
     [false, {}, true],
     [false, { hasChangedUsers: true }, false],
-    [false, { hasChangedUsers: true, hasKnownUser: true }, true],
-    [false, { hasKnownUser: true, hasUnknownUser: true }, false],
+    [false, { hasChangedUsers: true, hasAuthenticatedRequest: true }, true],
+    [false, { hasAuthenticatedRequest: true, hasUnknownUser: true }, false],
     [true, { hasChangedUsers: true, hasUnknownUser: true }, true],
   ];
   for (const [isSameLog, users, isKept] of cases)

@@ -36,10 +36,12 @@ export function chooseStart({
   emptyStore,
   pages,
 }: StartFacts): Start {
+  // An intact but incomplete database is salvaged, because its free pages may have later records.
   if (!isDamaged || database === "complete") return "database";
-  if (snapshot === "complete") return "snapshot";
   // The pages show what the requests really did, whereas a replay applies this version's rules.
+  // A snapshot then supplies the records that the pages have lost.
   if (pages === "root page") return "pages";
+  if (snapshot === "complete") return "snapshot";
   if (emptyStore === "complete") return "empty store";
   // Entries are missing, and the pages may have their records.
   if (pages === "only records") return "pages";
@@ -101,7 +103,7 @@ export interface ReplayedUsers {
   /** True if a request came from a user, or at an auth revision, that the state did not have. */
   readonly hasUnknownUser: boolean;
   /** True if an authenticated request was made at exactly the state's auth revision. */
-  readonly hasKnownUser: boolean;
+  readonly hasAuthenticatedRequest: boolean;
 }
 
 /**
@@ -112,7 +114,7 @@ export interface ReplayedUsers {
  */
 export function mayKeepReplay(isSameLog: boolean, users: ReplayedUsers): boolean {
   if (isSameLog) return true;
-  return !users.hasUnknownUser && (users.hasKnownUser || !users.hasChangedUsers);
+  return !users.hasUnknownUser && (users.hasAuthenticatedRequest || !users.hasChangedUsers);
 }
 
 /** What the files show about authentication, if some entries cannot be replayed. */

@@ -1,4 +1,4 @@
-// Builds a database from the pages of a damaged one, if there is no intact state to start from.
+// Builds a database from the pages of a damaged one, or of one that the WAL does not continue.
 //
 //   1. Copy every readable record, and the newest readable users, leases and members (copy-pages.ts).
 //   2. Repeat the logged writes whose records are missing or damaged (redo.ts).
@@ -19,7 +19,7 @@ import { checkDiskSpace } from "../storage/disk-space.ts";
 import { reachFrom, termAt, type WalScan } from "../storage/wal/scan.ts";
 import { checksumOf, copyUsers, knownUsers, restrictAccess } from "./access.ts";
 import { type CopiedRecords, copyRecords, copySmallBuckets, surveyRecords } from "./copy-pages.ts";
-import { entriesOf, LogSummary } from "./log-summary.ts";
+import { beginsAtCreation, entriesOf, LogSummary } from "./log-summary.ts";
 import { Losses } from "./losses.ts";
 import { redo } from "./redo.ts";
 import { replay } from "./replay.ts";
@@ -28,6 +28,9 @@ import { checkFitsLog, type Rebuilt, type Sources, scanFile } from "./sources.ts
 
 const NO_DATA =
   'there is no data left, or the member has never caught up with its cluster; use another member, or see "etcdctl runbook restore"';
+
+const NO_USERS =
+  "The authentication setting is lost, and no file shows a user. If the cluster had any, set them up before clients connect.";
 
 /** What step 1 has put into the new database. */
 interface Copied extends CopiedRecords {
@@ -155,6 +158,7 @@ function* applyLog(
   scratch.backend.resetApplied(index, /* term */ 0);
   const replayed = canReplay ? yield* replay(deps, inspection, scratch, lastIndex) : undefined;
   const access = fixedAccess ?? restrict();
+  if (usersRoot === undefined && access.problem === undefined) losses.sentences.push(NO_USERS);
   yield* commit(scratch.backend);
   return {
     start: "pages",
@@ -221,7 +225,9 @@ function addUnlocatedLosses({ inspection, lastIndex }: Sources, copied: Copied):
   }
   if (index === 0 && count === 0) {
     losses.sentences.unshift(
-      "ALL OTHER KEYS ARE LOST, and their number is unknown, because only the writes in the WAL are left.",
+      beginsAtCreation(wal)
+        ? "Only the writes in the WAL are left. If the cluster had keys before that WAL began, they are lost."
+        : "ALL OTHER KEYS ARE LOST, and their number is unknown, because only the writes in the WAL are left.",
     );
     losses.gaps.add(2, Infinity);
   } else if (reachFrom(wal, index) < lastIndex)

@@ -37,6 +37,8 @@ export interface Sources extends Omit<RebuildOptions, "snapshotPath"> {
   readonly pages: PageScan;
   /** The operator's snapshot, which has passed verification. */
   readonly snapshot: Commit | undefined;
+  /** True if it has the ID of the WAL's request at its index. */
+  readonly isSnapshotOfLog: boolean;
   /** What shows that the WAL has lost its last entries, if anything does. */
   readonly walLoss: string | undefined;
 }
@@ -55,6 +57,12 @@ export interface Rebuilt {
   readonly hasOlderRules: boolean;
   readonly losses: Losses;
   readonly access: Access;
+}
+
+/** What `rebuild` returns: the database, and what was learned about its sources. */
+export interface RebuildResult extends Rebuilt, Pick<Sources, "walLoss" | "isSnapshotOfLog"> {
+  /** True if a replay was tried first, and `mayKeepReplay` has rejected it. */
+  readonly hasDiscardedReplay: boolean;
 }
 
 /** @throws Error if the files do not belong together, or the snapshot is corrupted */
@@ -83,8 +91,8 @@ export function* readSources(
     walLoss,
     lastIndex,
   };
-  if (snapshot !== undefined) yield* checkSnapshot(deps, sources, snapshot);
-  return sources;
+  const isSnapshotOfLog = snapshot !== undefined && (yield* checkSnapshot(deps, sources, snapshot));
+  return { ...sources, isSnapshotOfLog };
 }
 
 /** As at startup, a snapshot that was received but not installed takes the database's place. */
@@ -106,10 +114,15 @@ function lastCurrentIndex({ wal }: Inspection, { roots: [root] }: PageScan): num
   return root && root.term > lastTerm ? Math.min(root.index, wal.lastIndex) : wal.lastIndex;
 }
 
-function* checkSnapshot(deps: RebuildDeps, sources: Sources, snapshot: Commit): Task {
+/** Returns and throws like `checkFitsLog`. */
+function* checkSnapshot(
+  deps: RebuildDeps,
+  sources: Omit<Sources, "isSnapshotOfLog">,
+  snapshot: Commit,
+): Task<boolean> {
   const { inspection, pages, walLoss } = sources;
   const { wal, records } = inspection;
-  yield* withScratch(deps, snapshot.path, function* (scratch) {
+  return yield* withScratch(deps, snapshot.path, function* (scratch) {
     const { backend, state } = scratch;
     const { appliedIndex, term } = backend;
     const hasLaterTerm = term > (termAt(wal, appliedIndex + 1) ?? term);
@@ -123,7 +136,7 @@ function* checkSnapshot(deps: RebuildDeps, sources: Sources, snapshot: Commit): 
       ),
     });
     if (mismatch !== undefined) throw mismatchError(sources, "snapshot", mismatch);
-    yield* checkFitsLog(deps, sources, scratch, {
+    return yield* checkFitsLog(deps, sources, scratch, {
       source: "snapshot",
       ...positionOf(snapshot, scratch),
     });
@@ -147,7 +160,7 @@ export function positionOf(
  */
 export function* checkFitsLog(
   { clock }: RebuildDeps,
-  sources: Sources,
+  sources: Pick<Sources, "inspection" | "databasePath">,
   scratch: Scratch,
   file: Position & { readonly source: "database" | "snapshot"; readonly isWellFormed: boolean },
 ): Task<boolean> {

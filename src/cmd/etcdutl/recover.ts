@@ -38,6 +38,10 @@ const MAX_BUMP = 10n ** 14n;
 /** Of each list in the report, the terminal shows this many lines. */
 const MAX_SHOWN_LINES = 10;
 
+const ALREADY_RECOVERED =
+  "This member has already been recovered, so --snapshot and other choices have no effect. To " +
+  "recover it differently, first put member.before-recovery-* in place of member.\n";
+
 export const recoverCommand: CommandBody<UtlSession> = {
   long: `Turns a stopped member into a new single-member cluster, after its files were damaged or a
 majority has failed. It works on the files of Quorate and of etcd 3.4 to 3.7, and both can start on
@@ -149,7 +153,7 @@ async function recover(session: UtlSession, options: CommandOptions): Promise<vo
   const recovery = new Recovery({ disk, clock, random: new NodeRandom(), onProgress }, options);
   try {
     const plan = await toPromise(recovery.plan()).finally(endProgress);
-    if (plan.isRepeat) console.err("This member has already been recovered.\n");
+    if (plan.isRepeat) console.err(ALREADY_RECOVERED);
     else {
       const probed = await probe(session, options, plan);
       const obstacle = findObstacle(plan, probed, options);

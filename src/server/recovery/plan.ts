@@ -108,10 +108,8 @@ export function findLoss(inspection: Inspection): Damage | undefined {
   const applied = `the database ${database.path} has applied entries up to ${appliedIndex}`;
   const ends = `the log in ${path} ends with entry ${wal.lastIndex}`;
   if (!inspection.hasWal) {
-    return {
-      path,
-      problem: `${applied}, but there is no write-ahead log in ${path} (check --wal-dir)`,
-    };
+    const missing = `there is no write-ahead log in ${path} (check --wal-dir)`;
+    return { path, problem: appliedIndex > 0 ? `${applied}, but ${missing}` : missing };
   }
   if (!wal.isEndIntact || wal.metadata === undefined) {
     const error = wal.holes.at(-1)?.error;

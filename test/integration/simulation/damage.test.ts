@@ -404,7 +404,7 @@ test("one of two members is not told to recover from its own damaged files", asy
   assert.match(await outage.start(), /on the member with the best data/);
 });
 
-test("a snapshot that the WAL continues replaces a damaged database", async () => {
+test("a snapshot supplies the damaged records of a restored member", async () => {
   const outage = new Outage({ size: 1 }, (cluster) => {
     restoreMember(cluster.world, cluster.node(1).machine, backupOf(20), cluster.optionsOf(1));
   });
@@ -412,7 +412,7 @@ test("a snapshot that the WAL continues replaces a damaged database", async () =
   snapshot.writeBlocking(outage.early!.get(DATABASE)!, 0);
   outage.damage("db-bit");
   const { report } = await runRecover(outage.cluster, 1, { snapshot });
-  assert.deepEqual([report.start, hasLosses(report)], ["snapshot", false]);
+  assert.deepEqual([report.start, hasLosses(report)], ["pages", false]);
   assert.equal(await outage.start(), "serves");
 });
 
