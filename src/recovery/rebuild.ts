@@ -101,7 +101,7 @@ function* replayFrom(
       ],
       index: Math.max(index, lastIndex),
       revision: replayed.revision,
-      hasLatestBump: isSameLog || start === "empty store",
+      fitsWal: isSameLog || start === "empty store",
       hasOlderRules: replayed.hasOlderRules,
       losses: afterGap?.losses ?? new Losses(),
       access: afterGap?.access ?? { needsAuth: false, problem: undefined },

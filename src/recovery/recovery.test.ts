@@ -335,6 +335,26 @@ test("users that no request confirms are not replayed into a lost database, and 
   assert.doesNotMatch(text, /ALL OTHER KEYS/);
 });
 
+test("another cluster's snapshot does not replace the database of a member without a WAL", async () => {
+  const [cluster, other] = [
+    TestCluster.started({ size: 1 }),
+    TestCluster.started({ size: 1, seed: 2 }),
+  ];
+  cluster.stop(1);
+  for (const path of segmentsOf(imageOf(cluster.diskOf(1)))) cluster.diskOf(1).remove(path);
+  writeTwice(other, "other", 5);
+  const snapshot = other.diskOf(1).open(DATABASE, { mode: "read" });
+  await assert.rejects(runRecover(cluster, 1, { snapshot }), /ahead of the database and the WAL/);
+});
+
+test("a repeated recovery does not disable authentication without a confirmation", async () => {
+  const cluster = TestCluster.started({ size: 1, auth: true });
+  cluster.stop(1);
+  await runRecover(cluster, 1);
+  const { isRepeat, report } = await runRecover(cluster, 1, { disablesAuth: true });
+  assert.deepEqual([isRepeat, report.isAuthEnabled], [true, true]);
+});
+
 test("damage after a restore brings back neither older keys nor disabled authentication", async () => {
   const cluster = TestCluster.started({ size: 1, auth: false });
   const disk = cluster.diskOf(1);

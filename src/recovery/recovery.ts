@@ -110,7 +110,7 @@ interface Outcome {
 interface Findings extends Pick<RecoveryPlan, "diagnosis" | "report" | "isRepeat"> {
   readonly inspection: Inspection;
   /** See `Rebuilt`. */
-  readonly hasLatestBump: boolean;
+  readonly fitsWal: boolean;
 }
 
 export class Recovery {
@@ -152,15 +152,15 @@ export class Recovery {
     // Saving the old data may need the disk space.
     if (snapshotPath !== undefined) disk.remove(snapshotPath);
     const report = yield* reportOn(this.#deps, inspection, rebuilt, {
-      ...this.#options,
+      disablesAuth: !isRepeat && this.#options.disablesAuth === true,
       path,
       isDamaged,
       hasSnapshot: snapshotPath !== undefined,
       expectsWal: true,
       hasOthers: inspection.members.length > 1 || uncommittedRemovals(inspection).length > 0,
     });
-    const { hasLatestBump } = rebuilt;
-    const findings = { inspection, diagnosis, report, isRepeat, hasLatestBump };
+    const { fitsWal } = rebuilt;
+    const findings = { inspection, diagnosis, report, isRepeat, fitsWal };
     this.#outcome = yield* withBackend(this.#deps, this.#scratchPath, (backend) =>
       this.#startNewCluster(backend, findings),
     );
@@ -271,7 +271,7 @@ export class Recovery {
   }
 
   /** Returns the revision at which the new cluster starts. */
-  #bump({ inspection, report, hasLatestBump }: Findings, revision: number, term: number): number {
+  #bump({ inspection, report, fitsWal }: Findings, revision: number, term: number): number {
     const { bumpRevision } = this.#options;
     // A history with gaps must not be readable.
     const hasGaps = report.keys.size > 0 || (report.gaps[0]?.from ?? Infinity) <= revision;
@@ -282,7 +282,7 @@ export class Recovery {
     // To exceed lost bumps, start from the time in milliseconds, plus one bump per recovery.
     const byClock =
       Math.ceil(this.#deps.clock.wallMs()) + Math.floor(term / TERM_BUMP) * bumpRevision;
-    const floor = hasLatestBump || isOriginal ? 0 : byClock;
+    const floor = fitsWal || isOriginal ? 0 : byClock;
     return Math.max(revision, records.restored?.revision ?? 0, floor) + bumpRevision;
   }
 
@@ -425,7 +425,8 @@ export function* recoverFile(
   const { disk, clock } = deps;
   const { inputPath: file, outputPath } = options;
   const path = `${outputPath}.part`;
-  disk.remove(path);
+  // An interrupted `etcdctl snapshot save` leaves a file of this name, which may even be the input.
+  if (disk.exists(path)) throw new Error(`${path} already exists; choose another --output`);
   // The file counts as the only one in a data directory.
   const inspection = yield* runInSlices(
     clock,

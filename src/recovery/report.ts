@@ -72,7 +72,11 @@ export function reportOn(
     }
     yield* commit(backend);
     const { start, sources, index, revision, losses } = rebuilt;
-    addLostEnd(inspection, rebuilt, options);
+    const lostEnd = findLostEnd(inspection, rebuilt, options);
+    if (lostEnd !== undefined) {
+      losses.sentences.push(`Writes after revision ${revision} may be lost: ${lostEnd}.`);
+      losses.gaps.add(revision + 1, Infinity);
+    }
     losses.finish();
     return {
       start,
@@ -85,37 +89,34 @@ export function reportOn(
       gaps: losses.gaps.ranges,
       isAuthEnabled: authStore.isEnabled,
       accessProblem:
-        rebuilt.access.problem ?? (hasUsers ? whyUsersMayDiffer(rebuilt, options) : undefined),
+        rebuilt.access.problem ??
+        (hasUsers
+          ? whyUsersMayDiffer(rebuilt, lostEnd !== undefined || options.hasOthers)
+          : undefined),
       notes: notesOn(inspection, rebuilt, options),
     };
   });
 }
 
-function addLostEnd(
+/** Returns why the last writes may be lost, as a clause. */
+function findLostEnd(
   inspection: Inspection,
-  { losses, revision, walLoss }: RebuildResult,
-  options: ReportOptions,
-): void {
-  if (!options.expectsWal) return;
-  const reason = walLoss ?? (options.isDamaged ? findOpenEnd(inspection) : undefined);
-  if (reason === undefined) return;
-  losses.sentences.push(`Writes after revision ${revision} may be lost: ${reason}.`);
-  losses.gaps.add(revision + 1, Infinity);
-}
-
-/** Returns a weaker sign of lost writes, which counts only if the files are damaged. */
-function findOpenEnd(inspection: Inspection): string | undefined {
+  { walLoss }: RebuildResult,
+  { expectsWal, isDamaged }: ReportOptions,
+): string | undefined {
+  if (!expectsWal) return undefined;
+  // The weaker signs below count only if the files are damaged, because a crash can leave them too.
+  if (walLoss !== undefined || !isDamaged) return walLoss;
   if (inspection.wal.tornOffset !== undefined) return "the WAL ends with an incomplete write";
   return findHole(inspection)?.problem;
 }
 
 /** For users that are undamaged, and as recent as the files. */
 function whyUsersMayDiffer(
-  { start, hasOlderRules, walLoss }: RebuildResult,
-  options: ReportOptions,
+  { start, hasOlderRules }: RebuildResult,
+  mayLackEnd: boolean,
 ): string | undefined {
-  if ((options.expectsWal && walLoss !== undefined) || options.hasOthers)
-    return "their last changes may be lost";
+  if (mayLackEnd) return "their last changes may be lost";
   if (hasOlderRules) return "an older etcd may have applied their changes differently";
   return start === "empty store"
     ? "they were created again from the requests in the WAL"
@@ -140,6 +141,10 @@ function notesOn(inspection: Inspection, rebuilt: RebuildResult, options: Report
       !database.corruption &&
       members.length > 1 &&
       "The database is intact but quarantined, so it may have diverged from the other members.",
+    isDatabaseUsed &&
+      !rebuilt.fitsWal &&
+      Boolean(database.commits[0]?.appliedIndex) &&
+      "Nothing confirms that the WAL continues this database. If the file was put there by hand, keys of any age may be wrong.",
     options.hasSnapshot && snapshotNote(rebuilt),
     rebuilt.hasDiscardedReplay &&
       "The WAL's changes to users and roles were not applied, because nothing shows that they were permitted.",
@@ -165,7 +170,7 @@ function walAloneAdvice(
 ): string | undefined {
   const isWhole = beginsAtCreation(wal) && wal.isEndIntact && reachFrom(wal, 0) === wal.lastIndex;
   if (!isWhole || start !== "pages" || hasDiscardedReplay || !database.exists) return undefined;
-  return `The WAL begins with the cluster's creation. To replay it alone, move ${database.path} away and repeat this command.`;
+  return `The WAL begins with the cluster's creation. To replay it alone, do not confirm this recovery, but move ${database.path} away and repeat the command.`;
 }
 
 function countKeys(state: State): Map<string, number> {

@@ -69,14 +69,18 @@ test("findSnapshotMismatch", () => {
   const fitting: SnapshotFacts = {
     hasOtherMembers: false,
     predatesRestore: false,
-    isAheadOfWal: false,
+    hasLaterTerm: false,
+    isAhead: false,
+    areFilesLost: false,
     differingLastRecords: 2,
   };
   const cases: [Partial<SnapshotFacts>, RegExp][] = [
     [{}, /^none/],
     [{ hasOtherMembers: true }, /other members/],
     [{ predatesRestore: true }, /before this member was restored/],
-    [{ isAheadOfWal: true }, /ahead/],
+    [{ hasLaterTerm: true }, /later term/],
+    [{ isAhead: true }, /ahead/],
+    [{ isAhead: true, areFilesLost: true }, /^none/],
     [{ differingLastRecords: 3 }, /other records/],
   ];
   for (const [facts, expected] of cases)

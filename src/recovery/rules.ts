@@ -79,10 +79,14 @@ export function findLogMismatch(comparison: LogComparison): string | undefined {
 export interface SnapshotFacts {
   /** True if its members include neither this member nor its peers. */
   readonly hasOtherMembers: boolean;
-  /** True if its revision is below the one at which this member was restored. */
+  /** True if it is no later than the snapshot from which this member was restored. */
   readonly predatesRestore: boolean;
-  /** True if it is from a later term than the next entry, or ahead of a WAL that has lost nothing. */
-  readonly isAheadOfWal: boolean;
+  /** True if it is from a later term than the WAL's next entry. */
+  readonly hasLaterTerm: boolean;
+  /** True if it has later entries than both the WAL and the database. */
+  readonly isAhead: boolean;
+  /** True if both the database's root pages and the WAL's end are lost. */
+  readonly areFilesLost: boolean;
   /** How many of the last revisions that the database's pages have too differ from those. */
   readonly differingLastRecords: number;
 }
@@ -91,7 +95,8 @@ export interface SnapshotFacts {
 export function findSnapshotMismatch(facts: SnapshotFacts): string | undefined {
   if (facts.hasOtherMembers) return "it lists other members";
   if (facts.predatesRestore) return "it is from before this member was restored";
-  if (facts.isAheadOfWal) return "it is ahead of the WAL";
+  if (facts.hasLaterTerm) return "it is from a later term than the WAL";
+  if (facts.isAhead && !facts.areFilesLost) return "it is ahead of the database and the WAL";
   if (facts.differingLastRecords >= MIN_DIFFERING_KEYS)
     return "it has other records than the database at the same revisions";
   return undefined;

@@ -27,7 +27,7 @@ import { commit, loadState, type RebuildDeps, type Scratch, withBackend } from "
 import { checkFitsLog, type Rebuilt, type Sources, scanFile } from "./sources.ts";
 
 const NO_DATA =
-  'there is no data left, or the member has never caught up with its cluster; use another member, or see "etcdctl runbook restore"';
+  'there is no data left, or the member has never caught up with its cluster; use another member, or see "etcdctl runbook restore". If this member was recovered before, its old data is in member.before-recovery-*';
 
 const NO_USERS =
   "The authentication setting is lost, and no file shows a user. If the cluster had any, set them up before clients connect.";
@@ -165,7 +165,7 @@ function* applyLog(
     sources: describeSources(sources, copied),
     index: Math.max(index, lastIndex),
     revision: replayed?.revision ?? copied.lastWholeRevision,
-    hasLatestBump: isSameLog || isFromTimeOf(wal, copied),
+    fitsWal: isSameLog || isFromTimeOf(wal, copied),
     hasOlderRules: replayed?.hasOlderRules ?? false,
     losses,
     access,
@@ -190,10 +190,10 @@ function* checkPagesFitLog(
   });
 }
 
-/** A restore or recovery begins a new WAL, so pages from the time of this one have its bump. */
+/** Reports whether the pages were written beside this WAL. Every restore looks alike in term 1. */
 function isFromTimeOf(wal: WalScan, { index, log }: Copied): boolean {
   if (wal.runs.length === 0) return index > 0;
-  return termAt(wal, index) !== undefined && log.lastMatchedIndex > 0;
+  return (termAt(wal, index) ?? 0) > 1 && log.lastMatchedIndex > 0;
 }
 
 /** Reports whether the last record is from the same commit as the users, leases and members. */

@@ -51,8 +51,8 @@ export interface Rebuilt {
   /** Its last entry, and the last revision that has kept its number. */
   readonly index: number;
   readonly revision: number;
-  /** False if it may predate a restore or recovery that has raised the revision. */
-  readonly hasLatestBump: boolean;
+  /** False if nothing shows that the WAL continues its source, which may then predate a restore. */
+  readonly fitsWal: boolean;
   /** See `Replayed`. */
   readonly hasOlderRules: boolean;
   readonly losses: Losses;
@@ -121,15 +121,17 @@ function* checkSnapshot(
   snapshot: Commit,
 ): Task<boolean> {
   const { inspection, pages, walLoss } = sources;
-  const { wal, records } = inspection;
+  const { wal } = inspection;
+  const rootIndex = pages.roots[0]?.index ?? 0;
   return yield* withScratch(deps, snapshot.path, function* (scratch) {
     const { backend, state } = scratch;
     const { appliedIndex, term } = backend;
-    const hasLaterTerm = term > (termAt(wal, appliedIndex + 1) ?? term);
     const mismatch = findSnapshotMismatch({
-      hasOtherMembers: isForeign(inspection, snapshot),
-      predatesRestore: state.mvcc.currentRevision < (records.restored?.revision ?? 0),
-      isAheadOfWal: hasLaterTerm || (appliedIndex > wal.lastIndex && walLoss === undefined),
+      hasOtherMembers: isForeign(inspection, snapshot) || sharesNoMember(inspection, snapshot),
+      predatesRestore: predatesRestore(inspection, snapshot, state.mvcc.currentRevision),
+      hasLaterTerm: term > (termAt(wal, appliedIndex + 1) ?? term),
+      isAhead: appliedIndex > Math.max(wal.lastIndex, rootIndex),
+      areFilesLost: walLoss !== undefined && rootIndex === 0,
       differingLastRecords: yield* runInSlices(
         deps.clock,
         countDifferingLastRecords(pages, backend),
@@ -141,6 +143,24 @@ function* checkSnapshot(
       ...positionOf(snapshot, scratch),
     });
   });
+}
+
+/** Unlike `isForeign`, this works without a WAL, because the database lists the members too. */
+function sharesNoMember({ members }: Inspection, { membership }: Commit): boolean {
+  const listed = membership?.members ?? [];
+  const isShared = members.some(({ id }) => listed.some((other) => other.id === id));
+  return members.length > 0 && listed.length > 0 && !isShared;
+}
+
+/** A restore starts the index again, so an earlier snapshot's index means nothing in this WAL. */
+function predatesRestore(
+  { records: { restored } }: Inspection,
+  snapshot: Commit,
+  revision: number,
+): boolean {
+  if (restored === undefined) return false;
+  // Quorate has run since the restore, so its own snapshots have checksums.
+  return revision < restored.revision || (revision === restored.revision && !snapshot.hasChecksums);
 }
 
 /** Returns the position of an intact file that has been opened as `scratch`. */

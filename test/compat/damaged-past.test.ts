@@ -256,7 +256,7 @@ function check(
     (key) => keys.get(key) !== truth.state.keys.get(key),
   );
   assert.ok(wrong.length <= maxLostKeys, `too little was recovered: ${wrong}`);
-  if (report.gaps.length === 0 && !/older etcd/.test(`${report.notes}`))
+  if (report.gaps.length === 0 && !/older etcd|Nothing confirms/.test(`${report.notes}`))
     assert.deepEqual(
       wrong.filter((key) => !report.keys.has(key)),
       [],
@@ -342,9 +342,33 @@ test("denied requests stay denied if etcd began a new WAL on a restored database
   }
 });
 
-async function planRecovery(dataDir: string) {
+test("the snapshot from which a member was restored is not taken for a state of its WAL", async () => {
+  const [dataDir, ports] = [`${root}/origin`, await freePorts()];
+  const put = async (program: string, count: number): Promise<void> => {
+    const member = await MemberProcess.start(program, dataDir, ports, FAST_FLAGS);
+    for (let at = 0; at < count; at++) await member.client.kv.put({ key: Buffer.from("key") });
+    await member.stop();
+  };
+  await put(etcdBinary("3.7"), 5);
+  const bytes = readFileSync(`${dataDir}/member/${DB}`);
+  writeFileSync(`${dataDir}.db`, bytes);
+  rmSync(dataDir, { recursive: true });
+  const url = `http://127.0.0.1:${ports.peer}`;
+  const identity = [
+    "--name=m1",
+    `--initial-cluster=m1=${url}`,
+    `--initial-advertise-peer-urls=${url}`,
+  ];
+  const restore = ["snapshot", "restore", `${dataDir}.db`, "--skip-hash-check", ...identity];
+  execFileSync(programPath("etcdutl"), [...restore, `--data-dir=${dataDir}`], { stdio: "pipe" });
+  await put(OUR_ETCD, 10);
+  rmSync(`${dataDir}/member/${DB}`);
+  await assert.rejects(planRecovery(dataDir, fileOf(bytes)), /before this member was restored/);
+});
+
+async function planRecovery(dataDir: string, snapshot?: File) {
   const deps = { disk: new NodeDisk(), clock, random: new SimRandom(1) };
-  const recovery = new Recovery(deps, { dataDir, walDir: undefined, bumpRevision: 0 });
+  const recovery = new Recovery(deps, { dataDir, walDir: undefined, bumpRevision: 0, snapshot });
   return await toPromise(recovery.plan()).finally(() => recovery.close());
 }
 

@@ -119,13 +119,15 @@ test("without auto-repair, startup fails if the database is older than the WAL, 
   assert.throws(() => cluster.start(1), new RegExp(`there is no database.*${etcdText}`));
 });
 
-test("startup fails if the WAL is older than the database, or missing", () => {
+test("startup fails without a WAL, but continues from the only member's database if the WAL is older", () => {
   const { cluster, disk, older } = stoppedWithOlderFiles();
   for (const name of disk.list(WAL)) disk.remove(`${WAL}/${name}`);
   assert.throws(() => cluster.start(1), /there is no write-ahead log in/);
   cluster.world.machine(1n).kill();
   for (const [path, bytes] of older) if (path !== DATABASE) replaceFile(disk, path, bytes);
-  assert.throws(() => cluster.start(1), /the log is older than the database/);
+  cluster.checks.beginHistory();
+  cluster.launch(1);
+  assert.ok(cluster.until(() => cluster.node(1).isReady));
 });
 
 test("leader changes are logged with etcd's text", () => {

@@ -30,7 +30,7 @@ import {
   nextStep,
   type Plan,
   planFor,
-  revertAdvice,
+  stepAfterRevert,
 } from "../../server/recovery/plan.ts";
 import { membersFromWal } from "../../server/snapshots/logged-members.ts";
 import { V2DataError } from "../../server/snapshots/v2-data.ts";
@@ -209,7 +209,7 @@ function adviceFor(plan: Plan, inspection: Inspection): string {
   const step = nextStep(plan.action, inspection);
   if (plan.action === "quarantine")
     return `${step}. If no Quorate peer is healthy, ${nextStep(lastResort(inspection), inspection)}`;
-  return plan.isReverted ? step + revertAdvice(inspection.options) : step;
+  return plan.isReverted ? stepAfterRevert(inspection) : step;
 }
 
 async function runChecks(

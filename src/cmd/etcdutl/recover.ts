@@ -39,7 +39,7 @@ const MAX_BUMP = 10n ** 14n;
 const MAX_SHOWN_LINES = 10;
 
 const ALREADY_RECOVERED =
-  "This member has already been recovered, so --snapshot and other choices have no effect. To " +
+  "This member has already been recovered, so --snapshot and --disable-auth have no effect. To " +
   "recover it differently, first put member.before-recovery-* in place of member.\n";
 
 export const recoverCommand: CommandBody<UtlSession> = {

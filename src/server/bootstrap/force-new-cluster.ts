@@ -40,6 +40,7 @@ import { confChangeOf } from "../conf-change.ts";
 import type { MemberOptions } from "../options.ts";
 import {
   type BackendOptionName,
+  checkHasDatabase,
   checkWalEnd,
   installReceivedDatabase,
   openBackendSteps,
@@ -71,7 +72,7 @@ export async function forceNewCluster(deps: ForceDeps): Promise<number> {
   const snapshotRecords = dataDir.hasWal ? validSnapshots(disk, dataDir.walDirectory) : [];
   // Finish an interrupted snapshot installation first. Otherwise the membership would come from an
   // older database, or be empty.
-  installReceivedDatabase(walOptions, dataDir, snapshotRecords);
+  const wasInstalled = installReceivedDatabase(walOptions, dataDir, snapshotRecords);
   // Opening the backend would create an empty database, which ends the quarantine.
   if (dataDir.isQuarantined) {
     throw new Error(
@@ -80,6 +81,9 @@ export async function forceNewCluster(deps: ForceDeps): Promise<number> {
         '"etcdctl runbook corrupted-member"',
     );
   }
+  // A new database would make the member rebuild its data from the WAL.
+  if (!wasInstalled)
+    checkHasDatabase(disk, dataDir, 'use "etcdutl recover" instead of --force-new-cluster');
   const backend = Job.runSync(openBackendSteps({ ...deps, path: dataDir.databasePath, onFatal }));
   try {
     const snapshot = snapshotRecords.at(-1);

@@ -65,9 +65,13 @@ export function installReceivedDatabase(
  *
  * @throws UnusableDataError if there is a WAL, and the database is missing or empty
  */
-export function checkHasDatabase(disk: Disk, { hasWal, hadDatabase, databasePath }: DataDir): void {
+export function checkHasDatabase(
+  disk: Disk,
+  { hasWal, hadDatabase, databasePath }: DataDir,
+  remedy?: string,
+): void {
   if (!hasWal || (hadDatabase && fileSizeBytes(disk, databasePath) > 0)) return;
-  throw new UnusableDataError(`there is no database ${databasePath}`);
+  throw new UnusableDataError(`there is no database ${databasePath}`, remedy);
 }
 
 /**

@@ -17,7 +17,7 @@ import { NO_CONF_STATE } from "../backup/replayer.ts";
 import type { MemberOptions } from "../options.ts";
 import { checkV2Keys } from "../snapshots/v2-data.ts";
 import { type Inspection, inspect } from "./inspect/inspection.ts";
-import { type Damage, lastResort, nextStep, planFor, revertAdvice } from "./plan.ts";
+import { type Damage, lastResort, nextStep, planFor, stepAfterRevert } from "./plan.ts";
 
 const UNLOCK_POLL_MS = 5;
 const UNLOCK_TIMEOUT_MS = 60_000;
@@ -79,12 +79,12 @@ function* repair(deps: StartupRepairDeps, failure: Error): Task<string | undefin
     const action = lastResort({ members: inspection.members, ids: undefined });
     throw new UnusableDataError(failure.problem, nextStep(action, inspection));
   }
-  if (plan.action === "reset WAL") return yield* resetWal(deps, inspection, plan);
   const { action, problem } = plan;
   if (action === "mount" || action === "restore" || options.autoRepair === false) {
-    const advice = plan.isReverted ? revertAdvice(options) : "";
-    throw new UnusableDataError(problem, nextStep(action, inspection) + advice);
+    const step = plan.isReverted ? stepAfterRevert(inspection) : nextStep(action, inspection);
+    throw new UnusableDataError(problem, step);
   }
+  if (action === "reset WAL") return yield* resetWal(deps, inspection, plan);
   if (action !== "quarantine") return yield* rejoinOrGiveUp(deps, inspection, plan);
   checkV2Keys(inspection.v2Keys, deps);
   const dataDir = DataDir.open(disk, log, options);
@@ -116,7 +116,10 @@ function* resetWal(
   const { memberId } = ids!;
   const term = Math.max(appliedTerm, wal.hardState?.term ?? 0, FIRST_ELECTED_TERM);
   const snapshot = { index, term, confState: { ...NO_CONF_STATE, voters: [memberId] } };
-  log.warn("continuing from the database, because this is the only member", { error: problem });
+  log.warn("continuing from the database, because this is the only member", {
+    error: problem,
+    hint: "any later writes are lost. If this is not a copy of a running member, stop it and check --wal-dir and the disk; the old WAL is kept as *.wal.broken",
+  });
   // A continuous backup cannot get the missing entries, so it needs a new timeline.
   localRecordsOf(disk, options).reset("history");
   yield* finish((done) => writeSnapshot(disk, paths.snap, snapshot, membership!, done));
@@ -131,7 +134,6 @@ function* rejoinOrGiveUp(
   { problem, isReverted }: Damage,
 ): Task<string> {
   const { io, log, options } = deps;
-  const advice = isReverted ? revertAdvice(options) : "";
   const { ids, members } = inspection;
   const isUnknown = members.length === 0;
   const action = isUnknown && options.initialCluster.size > 2 ? "replace" : lastResort(inspection);
@@ -141,9 +143,10 @@ function* rejoinOrGiveUp(
     new IdentityFile(io.disk, options).read()?.id;
   if (action === "recover" || options.autoJoin === undefined || memberId === undefined) {
     const named = memberId === undefined ? undefined : { memberId };
+    const member = { options, ids: named, members };
     throw new UnusableDataError(
       problem,
-      nextStep(action, { options, ids: named, members }) + advice,
+      isReverted ? stepAfterRevert(member) : nextStep(action, member),
     );
   }
   log.warn("this member cannot vote under its ID again, and will join under a new one", {
@@ -151,8 +154,7 @@ function* rejoinOrGiveUp(
   });
   const waitReason =
     `${problem}; the other members have no quorum with usable data; if they cannot regain it, ` +
-    nextStep("recover", inspection) +
-    advice;
+    (isReverted ? stepAfterRevert(inspection) : nextStep("recover", inspection));
   yield* markOnceReplaceable(deps, { memberId, clusterId: ids?.clusterId, members, waitReason });
   return "the damaged data was set aside, and the member joined under a new ID";
 }

@@ -6,7 +6,7 @@
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import { Records } from "../../storage/local-record-table.ts";
 import type { MemberCore } from "../core.ts";
-import { lastResort, lostEntriesProblem, nextStep, revertAdvice } from "./plan.ts";
+import { lostEntriesProblem, stepAfterRevert } from "./plan.ts";
 
 /** The member must already have stopped handling Raft messages. */
 export function handleLostEntries(core: MemberCore, acknowledgedIndex: number): void {
@@ -20,9 +20,7 @@ export function handleLostEntries(core: MemberCore, acknowledgedIndex: number): 
   }
   const facts = { options, ids: core, members: members.all() };
   if (options.autoJoin === undefined || options.autoRepair === false) {
-    core.fatal(
-      new UnusableDataError(problem, nextStep(lastResort(facts), facts) + revertAdvice(options)),
-    );
+    core.fatal(new UnusableDataError(problem, stepAfterRevert(facts)));
     return;
   }
   log.warn("restarting to join again under a new ID", { error: problem });

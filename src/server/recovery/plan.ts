@@ -13,7 +13,7 @@
 
 import { shellWord } from "../../base/printable.ts";
 import { idText } from "../../state/members.ts";
-import { type DataDirOptions, memberPaths } from "../../storage/data-dir.ts";
+import { memberPaths } from "../../storage/data-dir.ts";
 import { Records } from "../../storage/local-record-table.ts";
 import { reachFrom, termAt } from "../../storage/wal/scan.ts";
 import { type Commit, type Inspection, lastAppliedIndex } from "./inspect/inspection.ts";
@@ -27,11 +27,8 @@ export interface Damage {
   readonly isReverted?: boolean;
 }
 
-type Action = "quarantine" | "replace" | "recover" | "mount" | "restore";
-export type Plan =
-  | { readonly action: "start" }
-  | (Damage & { readonly action: "reset WAL" })
-  | (Damage & { readonly action: Action });
+type Action = "reset WAL" | "quarantine" | "replace" | "recover" | "mount" | "restore";
+export type Plan = { readonly action: "start" } | (Damage & { readonly action: Action });
 
 const NO_SNAPSHOT_FILE =
   "failed to find database snapshot file (snap: snapshot file doesn't exist)";
@@ -53,6 +50,12 @@ export function planFor(inspection: Inspection): Plan {
   const damage = loss ?? unusable ?? hole;
   if (damage === undefined) return { action: "start" };
   if (inspection.mayBeUnmounted) return { ...damage, action: "mount" };
+  if (loss !== undefined && database.isBackup)
+    return {
+      path,
+      problem: `the database ${path} is a backup that was copied there without a restore`,
+      action: "restore",
+    };
   if (isOnlyWalBehind(inspection)) return { ...damage, action: "reset WAL" };
   if (loss !== undefined || unusable === undefined) return { ...damage, action: giveUp };
   // Term 1 belongs to the bootstrap or restore, so the peers may never have run.
@@ -61,8 +64,8 @@ export function planFor(inspection: Inspection): Plan {
 }
 
 /**
- * Reports whether the only member's database has everything that any file knows of, and more than
- * the WAL. No other member can depend on the entries that the WAL lacks, so they are not needed.
+ * Reports whether the only member's database is intact and ahead of its WAL. No other member can
+ * depend on the entries that the WAL lacks, so they are not needed.
  */
 function isOnlyWalBehind(inspection: Inspection): boolean {
   const { wal, database, ids, records } = inspection;
@@ -70,7 +73,10 @@ function isOnlyWalBehind(inspection: Inspection): boolean {
   if (commit?.appliedIndex === undefined || database.corruption || database.isSetAside)
     return false;
   const members = commit.membership?.members ?? [];
-  const isOnlyMember = members.length === 1 && members[0]!.id === ids?.memberId;
+  // The database may be from another time, so the WAL must know of no other member either.
+  const isOnlyMember =
+    members.length === 1 &&
+    [...members, ...inspection.loggedMembers].every(({ id }) => id === ids?.memberId);
   const isWalIntact = wal.isEndIntact && findHole(inspection) === undefined;
   const isAhead =
     commit.appliedIndex > wal.lastIndex && commit.appliedIndex >= records.acknowledgedIndex;
@@ -201,12 +207,16 @@ interface StoppedMember extends Pick<Inspection, "options" | "members"> {
 }
 
 /**
- * Returns the advice for a member whose disk has gone back in time, to follow `nextStep`. The member
- * cannot tell whether the others were reverted too, in which case no member misses its entries.
+ * Like `nextStep`, for a member whose disk has gone back in time. A leader has shown that, so there
+ * are other members, whatever the old files say. The member cannot tell whether those were reverted
+ * later, in which case no member misses its entries.
  */
-export function revertAdvice(options: DataDirOptions): string {
-  const path = `${memberPaths(options).member}/${Records.lostEntries.fileName}`;
-  return `. If you have reverted every member on purpose, run "rm ${shellWord(path)}" instead, once all are reverted, and start this member again`;
+export function stepAfterRevert(member: StoppedMember): string {
+  const path = `${memberPaths(member.options).member}/${Records.lostEntries.fileName}`;
+  return (
+    `${nextStep("replace", member)}. If you have reverted every member on purpose, run ` +
+    `"rm ${shellWord(path)}" instead, once all are reverted, and start this member again`
+  );
 }
 
 /** Returns the operator's one next step for a stopped member, as a clause without a period. */
@@ -216,6 +226,8 @@ export function nextStep(action: Action, { options, ids, members }: StoppedMembe
   // Another member may have the acknowledged writes that this one has lost.
   const recoverBest = `stop all members and ${recover} on the member with the best data; ${RUNBOOK}`;
   return {
+    "reset WAL":
+      "start the member with --auto-repair, which is the default; it then continues from the database",
     quarantine:
       "start the member with --auto-repair, which is the default; it then fetches the database from a peer",
     mount: `mount the volumes that hold ${options.dataDir} and ${options.walDir}; ${RUNBOOK}`,

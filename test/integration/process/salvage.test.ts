@@ -228,6 +228,9 @@ test("a lone damaged file becomes a snapshot that can be restored", async () => 
     .open("/bad", { mode: "create" })
     .writeBlocking(withDamaged(coldValue, "page").get("snap/db")!, 0);
   assert.match(await run("doctor /bad"), /etcdutl recover --snapshot \/bad --output/);
+  deps.disk.rename("/bad", "/good.part");
+  assert.match(await run("recover --snapshot /good.part --output /good"), /already exists/);
+  deps.disk.rename("/good.part", "/bad");
   const report = await run("recover --snapshot /bad --output /good");
   assert.ok(Number(/(\d+) keys can be/.exec(report)?.[1]) > expected.size - 20, report);
   assert.match(await run("snapshot restore /good --data-dir /restored"), /restored snapshot/);

@@ -224,7 +224,7 @@ test("a restored member without its database logs etcd's message", async () => {
 test("--force-new-cluster does not change the WAL of a member without a database", async () => {
   const outage = new Outage({ size: 3 });
   outage.damage("db-missing");
-  await assert.rejects(runForceNewCluster(outage.cluster, 1), /older than the log/);
+  await assert.rejects(runForceNewCluster(outage.cluster, 1), /no database.*etcdutl recover/);
   outage.cluster.kill(1);
   assert.equal(await outage.start(), "serves");
 });
@@ -297,7 +297,8 @@ test("a live copy of the only member starts, although its database is ahead of i
   const outage = new Outage({ size: 1 });
   revertWal(outage, () => {});
   assert.match(await outage.doctor(), /continues from the database.*healthy/s);
-  assert.equal(await outage.start(), "serves");
+  assert.match(await outage.start({ autoRepair: false }), /start the member with --auto-repair/);
+  assert.equal(await outage.start({ autoRepair: true }), "serves");
   assert.match(outage.repairs, /the WAL ended before the database's entry/);
   const { cluster } = outage;
   cluster.put(cluster.member(1), "later", "value");
@@ -328,6 +329,23 @@ test("the first startup of a live copy survives a power loss at any file operati
     cluster.crash(1);
     disk.mount(copy.afterCrash(disk.random, ["kept"]));
   }
+});
+
+test("a single member's database does not make one of three members leave its cluster", async () => {
+  const [alone, outage] = [new Outage({ size: 1 }), new Outage({ size: 3 })];
+  revertWal(outage, (image) =>
+    image.set(DATABASE, imageOf(alone.cluster.diskOf(1)).get(DATABASE)!),
+  );
+  assert.match(await outage.start(), /the log is older than the database/);
+});
+
+test("a backup that was copied over the only member's database is not taken for a live copy", async () => {
+  const outage = new Outage({ size: 1 });
+  revertWal(outage, (image) =>
+    image.set(DATABASE, Buffer.concat([image.get(DATABASE)!, Buffer.alloc(32, 1)])),
+  );
+  for (const _ of [1, 2])
+    assert.match(await outage.start(), /is a backup that was copied there.*runbook restore/);
 });
 
 for (const size of [2, 3]) {

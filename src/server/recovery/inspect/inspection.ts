@@ -41,6 +41,8 @@ import { type PageScan, scanPages } from "./page-scan.ts";
  * @fixed by the size of a new database
  */
 const BLANK_PAGES = 8;
+/** @fixed by the format of a backup */
+const SHA256_BYTES = 32;
 
 /** The state that one of a database file's two meta pages describes. */
 export interface Commit {
@@ -68,6 +70,8 @@ export interface Inspection {
     readonly path: string;
     readonly exists: boolean;
     readonly isSetAside: boolean;
+    /** True if it ends with the SHA-256 that a backup has, and a member's own file never does. */
+    readonly isBackup: boolean;
     /** True if the WAL's newest snapshot is ahead of it. */
     readonly isOutdated: boolean;
     /** Those with a valid meta page, newest first. */
@@ -86,6 +90,8 @@ export interface Inspection {
   readonly committedIndex: number;
   /** The best available membership at the end of the log. Names and URLs may be empty. */
   readonly members: V2Membership["members"];
+  /** The same, according to the WAL and its `.snap` file alone. */
+  readonly loggedMembers: V2Membership["members"];
   /** The membership changes and v2 requests after the newest snapshot. */
   readonly entries: readonly WalEntry[];
   /** The keys of etcd's v2 store, which would be lost if the database were replaced. */
@@ -116,7 +122,9 @@ function* inspectDatabase(disk: Disk, path: string, unreadable: Map<string, Set<
     corruption = "both meta pages are corrupted (invalid database)";
   const [badOffset] = unreadable.get(path) ?? [];
   if (badOffset !== undefined) corruption = `${UNREADABLE} at offset ${badOffset}`;
-  return { path, exists: disk.exists(path), commits, corruption };
+  const exists = disk.exists(path);
+  const isBackup = exists && !corruption && fileSizeBytes(disk, path) % 512 === SHA256_BYTES;
+  return { path, exists, isBackup, commits, corruption };
 }
 
 /** Any file may be missing. `file` takes the place of the database. @throws an I/O error */
@@ -174,6 +182,7 @@ export function* inspect(
     received: readCommits(disk, `${paths.snap}/${snapshotDbFileName(snapshot.index)}`)[0],
     committedIndex: Math.max(appliedIndex, commit),
     members: members.length > 0 ? members : (newest?.membership?.members ?? []),
+    loggedMembers: latestMembers({ disk, options, wal, entries }, undefined),
     pages:
       verified && !isSetAside
         ? undefined
