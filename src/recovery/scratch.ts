@@ -96,12 +96,12 @@ export function* copyFile(
     const target = disk.open(to, { mode: "create" });
     try {
       const sizeBytes = meta ? meta.pageCount * meta.pageSize : source.sizeBytes();
-      const buffer = Buffer.alloc(Math.min(COPY_BYTES, sizeBytes));
+      const buffer = new Uint8Array(Math.min(COPY_BYTES, sizeBytes));
       const zeros = Buffer.alloc(buffer.length);
       target.truncate(sizeBytes);
       for (let at = 0; at < sizeBytes; at += buffer.length) {
         const chunk = buffer.subarray(0, source.read(buffer, at));
-        if (meta || !chunk.equals(zeros.subarray(0, chunk.length)))
+        if (meta || !zeros.subarray(0, chunk.length).equals(chunk))
           yield* finish((done) => target.write(chunk, at, done));
         onCopied?.(chunk.length);
       }
