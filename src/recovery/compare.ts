@@ -1,4 +1,4 @@
-// Compares the sources of a recovery with each other. rules.ts decides whether they belong together.
+// Compares the sources of a recovery. rules.ts decides whether they belong together.
 
 import type { Steps } from "../base/job.ts";
 import { latin1 } from "../base/latin1.ts";
@@ -53,7 +53,7 @@ export function* compareWithLog(
   };
 }
 
-/** For each key that the entries up to `index` put and keep, returns whether it has such a value. */
+/** For each key that the entries up to `index` put and keep, returns whether it has that value. */
 function* compareKeys(
   { disk, wal }: Inspection,
   scratch: Scratch,

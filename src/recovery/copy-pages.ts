@@ -61,7 +61,10 @@ export function copySmallBuckets(backend: Backend, roots: readonly Root[], losse
   }
 }
 
-/** Matches the records with the entries in `log`. Returns the checksum of the records in the newest root's tree. */
+/**
+ * Matches the records with the entries in `log`.
+ * @returns the checksum of the records in the newest root's tree
+ */
 export function* surveyRecords({ scan, log, onProgress }: PageSources): Steps<number> {
   let treeChecksum = 0;
   for (const { copies } of mergeLeaves(scan.leaves, onProgress)) {

@@ -1,8 +1,8 @@
 // What the WAL says about the records of a damaged database.
 //
-// Entries have checksums but no revisions, and records have revisions but no checksums. If a record's
-// key and value occur in exactly one entry, the two match, which gives that entry's revision. An
-// entry creates at most one revision, so the matches bound the revision of every other entry.
+// Entries have checksums but no revisions, and records have revisions but no checksums. If a
+// record's key and value occur in exactly one entry, the two match, which gives that entry's
+// revision. An entry creates at most one revision, so the matches bound those of all other entries.
 
 import { crc32 } from "node:zlib";
 import type { Steps } from "../base/job.ts";
@@ -37,7 +37,7 @@ interface LoggedPut {
   readonly isOnlyWrite: boolean;
 }
 
-/** Reports whether the WAL seems to begin with the cluster's creation, and so with an empty store. */
+/** Reports whether the WAL seems to begin with the cluster's creation, on an empty store. */
 export function beginsAtCreation(wal: WalScan): boolean {
   return !wal.mayBeRestored && reachFrom(wal, 0) > 0;
 }

@@ -93,7 +93,7 @@ export class Losses {
     this.gaps.add(revision + 1, Infinity);
   }
 
-  /** Completes `keys` and `gaps`. Keys that are merely unconfirmed count only if something is lost. */
+  /** Completes `keys` and `gaps`. Merely unconfirmed keys count only if something is lost. */
   finish(): void {
     if (!this.hasAny) {
       this.clear();

@@ -4,7 +4,7 @@
 //   2. Choose what to start from (`chooseStart` in rules.ts).
 //   3. From an intact state, replay the WAL (replay.ts). If the WAL has a gap, repeat the writes
 //      after the gap, without changing any user (redo.ts).
-//   4. If no intact state has every write that the pages may have, salvage those instead (salvage.ts).
+//   4. If no intact state has every write that the pages may have, salvage those (salvage.ts).
 
 import { dirname } from "node:path/posix";
 import { runInSlices, type Task } from "../io/task.ts";
@@ -38,7 +38,7 @@ import {
 
 /**
  * Creates the database at `options.path`, and changes no other file.
- * @throws Error if the sources do not belong together, nothing is left, or the disk is full or failing
+ * @throws Error if the sources do not belong together, nothing is left, or the disk fails
  */
 export function* rebuild(
   deps: RebuildDeps,

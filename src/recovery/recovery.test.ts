@@ -1,5 +1,5 @@
-// Damage and operators' mistakes that must not end in a wrong state that starts by itself, in unearned
-// access, or in a report that denies a loss.
+// Damage and operators' mistakes that must not end in a wrong state that starts by itself, in
+// unearned access, or in a report that denies a loss.
 // test/compat/damaged-past.test.ts has those that need etcd's files.
 //
 // @slow

@@ -105,7 +105,7 @@ class RedoPass {
     return entry.index > (put?.index ?? index) || losses.keys.get(key) === "corrupted";
   }
 
-  /** Reports whether an entry's records may be lost. Also lists the keys that may lack its write. */
+  /** Reports whether an entry's records may be lost. Lists the keys that may lack its write. */
   #mustRepeat(
     entry: WalEntry,
     request: InternalRaftRequest,
@@ -166,8 +166,8 @@ class RedoPass {
   }
 
   /**
-   * A client has seen the revision that it compares with, so that write took place. If it is lost or
-   * was repeated under another number, this makes the comparison use the key's current revision.
+   * A client has seen the revision that it compares with, so that write took place. If it is lost,
+   * or was repeated under another number, the comparison gets the key's current revision instead.
    */
   #renumber(compare: Compare, { from, to }: RevisionRange): void {
     const [key, seen] = [latin1(compare.key), compare.modRevision ?? 0];

@@ -57,7 +57,7 @@ const MIN_DIFFERING_KEYS = 3;
 
 /** How a database or a snapshot compares with the entries that should have led to it. */
 export interface LogComparison {
-  /** The ID of the last request. It is unknown if etcd wrote the file, or the WAL lacks the entry. */
+  /** The ID of the last request. Unknown if etcd wrote the file, or the WAL lacks the entry. */
   readonly lastRequest: "same" | "different" | "unknown";
   /** True if the WAL's entry at the file's index is from a later term than the file. */
   readonly hasOlderTerm: boolean;

@@ -1,6 +1,6 @@
 // Builds a database from the pages of a damaged one, or of one that the WAL does not continue.
 //
-//   1. Copy every readable record, and the newest readable users, leases and members (copy-pages.ts).
+//   1. Copy every readable record, and the newest users, leases and members (copy-pages.ts).
 //   2. Repeat the logged writes whose records are missing or damaged (redo.ts).
 //   3. Apply the entries after the database's last commit. If nothing was missing, that is a
 //      normal replay (replay.ts). Otherwise it continues like step 2.

@@ -1,4 +1,4 @@
-// `etcdutl recover`: flags, plan output and confirmation. server/recovery/offline.ts has the
+// `etcdutl recover`: flags, plan output and confirmation. recovery/recovery.ts has the
 // algorithm.
 
 import { silentLogger } from "../../base/log.ts";

@@ -1,6 +1,6 @@
 // Carries out the plan for a data directory that has failed to load (plan.ts). A member repairs
-// itself only from a peer. Rebuilding a database from the member's own files can lose writes without
-// a trace, so that is left to an operator and `etcdutl recover` (src/recovery/).
+// itself only from a peer. Rebuilding a database from the member's own files can lose writes
+// without a trace, so that is left to an operator and `etcdutl recover` (src/recovery/).
 
 import type { Logger } from "../../base/log.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";

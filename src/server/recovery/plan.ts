@@ -137,7 +137,7 @@ export function findLoss(inspection: Inspection): Damage | undefined {
     const problem = lostEntriesProblem(records.acknowledgedIndex, wal.lastIndex);
     return { path, problem, isReverted: pages === undefined };
   }
-  // A usable database is more reliable than the other files, which may be left over from another log.
+  // A usable database is more reliable than the other files, which may be from another log.
   if (pages === undefined && appliedIndex > 0) return undefined;
   const { index, term: pageTerm, revision } = pageEvidence(pages);
   const { snapFile, droppedIndex } = inspection;

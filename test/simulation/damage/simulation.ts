@@ -231,7 +231,7 @@ export class DamageSimulation {
     writeImage(disk, image);
 
     const looksIntact = after !== undefined && after.end !== before.end;
-    // The only member continues from a database that is ahead of its WAL, as it would from a live copy.
+    // The only member continues from a database that is ahead of its WAL, as in a live copy.
     const appliedIndex = readCredibleIndex(disk, names);
     const isLiveCopy = this.#cluster.size === 1 && appliedIndex > (after?.lastIndex ?? Infinity);
     if (looksIntact && isLiveCopy && !this.#hasLaterWrites(disk, after.lastIndex)) {
