@@ -1,5 +1,4 @@
-// `etcdutl recover`: flags, plan output and confirmation. recovery/recovery.ts has the
-// algorithm.
+// `etcdutl recover`: flags, plan output and confirmation. recovery/recovery.ts has the algorithm.
 
 import { silentLogger } from "../../base/log.ts";
 import { printable, shellWord } from "../../base/printable.ts";

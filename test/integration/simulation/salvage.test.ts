@@ -91,7 +91,10 @@ test("a hole in the WAL does not spoil a page scan that is complete", async () =
     segment[segment.indexOf("<k10>")]! ^= 1;
     image.get(DATABASE)!.fill(0, 0, 8192);
   });
-  assert.deepEqual(outcome(cluster, await runRecover(cluster, 1)), ["none found", []]);
+  const plan = await runRecover(cluster, 1);
+  assert.deepEqual(outcome(cluster, plan), ["losses", []]);
+  // Only the end is in doubt, because the disk may have lost more of the WAL than the hole.
+  assert.deepEqual(plan.report.gaps, [{ from: plan.revision + 1, to: Infinity }]);
 });
 
 test("pages that match their checksum are not combined with a WAL of another history", async () => {
