@@ -65,8 +65,9 @@ export function checkRollback(
 }
 
 /** Reads the database without its lock. @throws Error if it is unreadable */
-export function readStoredData(disk: Disk, { dataDir }: EtcdConfig): StoredData {
-  const file = disk.open(memberPaths({ dataDir }).database, { mode: "read" });
+export function readStoredData(disk: Disk, { dataDir, walDir }: EtcdConfig): StoredData {
+  const { database } = memberPaths({ dataDir, walDir: walDir || undefined });
+  const file = disk.open(database, { mode: "read" });
   try {
     const store = openDatabase(file);
     const limits = { maxLearners: Infinity, serverVersion: ETCD_VERSION };
@@ -105,7 +106,7 @@ function quotaErrors({ quotaBackendBytes }: EtcdConfig, { sizeBytes }: StoredDat
   if (quotaBytes < 0 || sizeBytes < quotaBytes * MAX_QUOTA_RATIO) return [];
   return [
     `the database file has ${humanSize(sizeBytes)}, and etcd rejects writes once it reaches the ` +
-      `quota of ${humanSize(quotaBytes)}. Run "etcdctl reclaim", or raise --quota-backend-bytes`,
+      `quota of ${humanSize(quotaBytes)}. Run "etcdctl reclaim --force", or raise --quota-backend-bytes`,
   ];
 }
 

@@ -53,7 +53,7 @@ class Host {
   paste(heading: string): Promise<string> {
     console.log(`[${this.name}] ${heading}`);
     const setup = guideCode("migration", "Set up for systemd");
-    const [dataVariable] = guideCode("migration", "Prepare each host").split("\n");
+    const [dataVariable] = guideCode("migration", "Prepare each host").split(" ");
     return this.type(`${setup}${dataVariable}\n${guideCode("migration", heading)}`);
   }
 

@@ -212,11 +212,14 @@ test("a file above the quota fails the rollback check, whose advice lets etcd ac
     const put = () => member.client.kv.put({ key: Buffer.from("k"), value: Buffer.alloc(100_000) });
     for (let count = 0; count < 100; count++) await put();
     await member.stop("SIGTERM");
-    assert.match(await validate("--rollback=3.5.1", quota), /^1 .*etcdctl reclaim.*NOT READY/s);
+    assert.match(
+      await validate("--rollback=3.5.1", quota),
+      /^1 .*etcdctl reclaim --force.*NOT READY/s,
+    );
 
     member.start(["--quota-backend-bytes=64000000"], OUR_ETCD);
     await member.untilHealthy(30_000);
-    assert.match(await ctl("reclaim --yes"), /^0 /);
+    assert.match(await ctl("reclaim --force --yes"), /^0 /);
     assert.match(await validate("--rollback", "3.5.1", quota), /^0 READY to go back/);
     await restartAs(member, etcdBinary("3.5.1"));
     await member.untilHealthy(30_000);

@@ -65,7 +65,7 @@ test("the upgrade guide's commands upgrade each host", async (t) => {
   await hosts.runGuideSection("upgrade", "Before you start");
   const output = await hosts.runGuideSection("upgrade", "With a package");
   assert.equal(output.match(/installed \S+quorate1_amd64.deb\n/g)?.length, 3);
-  assert.doesNotMatch(output, /NOT UPGRADED/);
+  assert.equal(output.match(/^UPGRADED$/gm)?.length, 3);
 
   // n3 now runs a copy from a tarball, which the package would not replace.
   hosts.offline.add("n1").add("n2");
@@ -81,8 +81,8 @@ test("the upgrade guide's commands upgrade each host", async (t) => {
     chmod +x quorate-1/{etcdctl,etcdutl}
     tar cf quorate-1-linux-amd64.tar.xz quorate-1`,
   );
-  assert.match(await hosts.runGuideSection("upgrade", "With a package"), /^NOT UPGRADED/m);
-  assert.doesNotMatch(await hosts.runGuideSection("upgrade", "With a tarball"), /NOT UPGRADED/);
+  await assert.rejects(hosts.runGuideSection("upgrade", "With a package"));
+  assert.match(await hosts.runGuideSection("upgrade", "With a tarball"), /^UPGRADED$/m);
   assert.match(await hosts.run("n3", "cat /usr/local/bin/etcd"), /# new/);
 });
 

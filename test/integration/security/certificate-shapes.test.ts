@@ -96,12 +96,15 @@ async function validated(files: Files, port: "peer" | "client" = "peer"): Promis
   };
   const lines: string[] = [];
   const print = (text: string): void => void lines.push(text);
-  const code = await validate({
-    ...processConfigDeps([]),
-    environment,
-    stdout: print,
-    stderr: print,
-  });
+  const code = await validate(
+    {
+      ...processConfigDeps([]),
+      environment,
+      stdout: print,
+      stderr: print,
+    },
+    { kind: "restart" },
+  );
   return `${code} ${lines.join("")}`;
 }
 
