@@ -72,8 +72,11 @@ export interface Disk {
   open(path: string, options: OpenOptions): File;
   exists(path: string): boolean;
   isDirectory(path: string): boolean;
-  /** Returns the available bytes on the file system that contains `path`, which must exist. */
-  freeBytes(path: string): number;
+  /**
+   * Returns the available bytes on the file system that contains `path`, which must exist. With
+   * `usesRootReserve`, they include the blocks that are reserved for root if this process is root.
+   */
+  freeBytes(path: string, usesRootReserve?: boolean): number;
   /** Like `freeBytes`, for the number of files that can be created. Infinity without a limit. */
   freeInodes(path: string): number;
   /** Returns the names in the directory, sorted. */
@@ -125,6 +128,14 @@ export interface File {
   /** Runs fdatasync synchronously. Only for startup, shutdown and offline tools. */
   syncBlocking(): void;
   truncate(sizeBytes: number): void;
+  /**
+   * Extends the file to at least `sizeBytes` and allocates its blocks with fallocate(2), so that
+   * writes within that size succeed on a full disk. Without fallocate, it only extends the file.
+   * @throws an I/O error, after which some of the blocks may be allocated
+   */
+  allocate(sizeBytes: number): void;
+  /** Returns the disk space that the file takes, which excludes its holes. */
+  allocatedBytes(): number;
   /**
    * Truncates the file in small steps in the thread pool, because freeing 1 GB in one call blocks
    * all writes to the file system for a second.

@@ -1,6 +1,6 @@
 // FFI bindings, through koffi, for libc functions that Node lacks: file locks compatible with Go
-// programs (file-lock.ts), Unix datagram sockets (unix-datagram.ts), and non-blocking file reads
-// (node-disk.ts).
+// programs (file-lock.ts), Unix datagram sockets (unix-datagram.ts), non-blocking file reads and
+// preallocation (node-disk.ts).
 //
 // koffi is an optional dependency with prebuilt binaries, so every caller must handle its absence.
 // It is loaded on first use, which takes a few milliseconds. Release binaries embed koffi's native

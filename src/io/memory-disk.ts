@@ -164,6 +164,14 @@ class MemoryFile implements File {
     this.#contents.truncate(sizeBytes);
   }
 
+  allocate(sizeBytes: number): void {
+    this.#contents.truncate(Math.max(sizeBytes, this.sizeBytes()));
+  }
+
+  allocatedBytes(): number {
+    return this.sizeBytes();
+  }
+
   truncateGradually(sizeBytes: number, done: Done): void {
     this.#contents.truncate(Math.min(sizeBytes, this.sizeBytes()));
     setImmediate(done, null);

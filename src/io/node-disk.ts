@@ -15,7 +15,7 @@ import { FileError } from "../base/file-error.ts";
 import { type LockKind, lockFile } from "./file-lock.ts";
 import { FileReader } from "./file-reader.ts";
 import type { Disk, Done, File, OpenOptions, WorkerSession } from "./io.ts";
-import { addressOf, type LibcFunction, lastErrno, libcFunction } from "./libc.ts";
+import { addressOf, type LibcFunction, lastErrno, lastError, libcFunction } from "./libc.ts";
 import { stallMeter } from "./stall-meter.ts";
 
 const { O_RDONLY, O_RDWR, O_CREAT, O_EXCL, O_DSYNC } = fs.constants;
@@ -27,6 +27,9 @@ const PERMISSIONS_DIRECTORY = 0o700;
  * @atLeast 1_048_576 Smaller steps would take minutes to free a WAL segment.
  */
 const TRUNCATE_STEP_BYTES = 4 << 20;
+
+/** @fixed The unit in which stat(2) counts a file's blocks. */
+const BLOCK_BYTES = 512;
 
 /** Error codes for file descriptor exhaustion, per process and system-wide. */
 const OUT_OF_DESCRIPTORS: ReadonlySet<unknown> = new Set(["EMFILE", "ENFILE"]);
@@ -118,10 +121,11 @@ export class NodeDisk implements Disk {
     }
   }
 
-  freeBytes(path: string): number {
+  freeBytes(path: string, usesRootReserve = false): number {
     try {
-      const { bavail, bsize } = fs.statfsSync(path);
-      return bavail * bsize;
+      const { bavail, bfree, blocks, bsize } = fs.statfsSync(path);
+      if (blocks === 0) return Number.POSITIVE_INFINITY;
+      return (usesRootReserve && process.geteuid?.() === 0 ? bfree : bavail) * bsize;
     } catch {
       // Some file systems do not report free space. A write will fail if there is none.
       return Number.POSITIVE_INFINITY;
@@ -215,8 +219,7 @@ const unlinkedDescriptors: number[] = [];
 const MAX_UNLINKED_FILES = 32;
 
 function isLarge(stats: fs.Stats): boolean {
-  // stat(2) counts blocks of 512 bytes.
-  return stats.isFile() && stats.blocks * 512 > TRUNCATE_STEP_BYTES;
+  return stats.isFile() && stats.blocks * BLOCK_BYTES > TRUNCATE_STEP_BYTES;
 }
 
 function openIfLarge(path: string): number | undefined {
@@ -338,6 +341,15 @@ function findPreadv2(): LibcFunction | null {
   return libcFunction("long preadv2(int, void *, int, int64_t, int)") ?? null;
 }
 
+let fallocate: LibcFunction | null | undefined;
+/** The errors after which etcd also falls back to a sparse file, and that of a seccomp filter. */
+const NO_FALLOCATE: ReadonlySet<string> = new Set(["ENOTSUP", "EINTR", "ENOSYS", "EPERM"]);
+
+function findFallocate(): LibcFunction | null {
+  if (!process.arch.endsWith("64")) return null;
+  return libcFunction("int fallocate(int, int, int64_t, int64_t)") ?? null;
+}
+
 class NodeFile extends FileReader implements File {
   readonly #descriptor: number;
   readonly #workers: FileWorkers | undefined;
@@ -424,6 +436,26 @@ class NodeFile extends FileReader implements File {
     withFileError("truncate", this.path, () => fs.ftruncateSync(this.#descriptor, sizeBytes));
   }
 
+  allocate(sizeBytes: number): void {
+    if (fallocate === undefined) fallocate = findFallocate();
+    if (fallocate === null || fallocate(this.#descriptor, 0, 0, sizeBytes) !== 0) {
+      const error = fallocate && lastError("fallocate");
+      if (error !== null && !NO_FALLOCATE.has(error.code))
+        throw new FileError("fallocate", this.path, error);
+      this.extend(sizeBytes);
+    }
+  }
+
+  protected extend(sizeBytes: number): void {
+    if (this.sizeBytes() < sizeBytes) this.truncate(sizeBytes);
+  }
+
+  allocatedBytes(): number {
+    return (
+      BLOCK_BYTES * withFileError("stat", this.path, () => fs.fstatSync(this.#descriptor).blocks)
+    );
+  }
+
   truncateGradually(sizeBytes: number, done: Done): void {
     this.#inFlight++;
     truncateGradually(this.#descriptor, sizeBytes, (error) => {
@@ -496,4 +528,9 @@ class TemporaryFile extends NodeFile {
   }
 
   override syncBlocking(): void {}
+
+  /** A temporary directory is often in memory, where allocated blocks are expensive. */
+  override allocate(sizeBytes: number): void {
+    this.extend(sizeBytes);
+  }
 }

@@ -89,8 +89,8 @@ export class TrackedDisk implements Disk {
     return this.#disk.freeInodes(path);
   }
 
-  freeBytes(path: string): number {
-    return this.#disk.freeBytes(path);
+  freeBytes(path: string, usesRootReserve?: boolean): number {
+    return this.#disk.freeBytes(path, usesRootReserve);
   }
 
   list(directory: string): string[] {
@@ -222,6 +222,8 @@ function disable(file: File): void {
     writeBlocking: fail,
     syncBlocking: fail,
     truncate: fail,
+    allocate: fail,
+    allocatedBytes: fail,
     isAt: () => true,
     linkCount: fail,
     isOpenElsewhere: fail,

@@ -21,7 +21,6 @@ import { assert } from "../base/assert.ts";
 import { CorruptionError } from "../base/corruption-error.ts";
 import { formatDurationMs } from "../base/duration-text.ts";
 import { Job, type Steps } from "../base/job.ts";
-import type { Pace } from "../io/pacer.ts";
 import { Condition, type Task, waitFor } from "../io/task.ts";
 import type { BackendMetrics, BackendOptions } from "./backend-options.ts";
 import { BackendSnapshot } from "./backend-snapshot.ts";
@@ -32,7 +31,7 @@ import { type BulkJob, type BulkOptions, runBulkJob } from "./bulk.ts";
 import { expectChecksum } from "./checksum.ts";
 import { CommitQueue } from "./commit-queue.ts";
 import { databaseHashJob } from "./database-hash.ts";
-import { defragmentOffline } from "./defragmentation.ts";
+import { type DefragmentOptions, defragmentOffline } from "./defragmentation.ts";
 import {
   type EntryVisitor,
   findRecord,
@@ -399,6 +398,12 @@ export class Backend {
     return this.#queue.store.db.pinnedBytes;
   }
 
+  /** `sizeBytes` plus the disk space that the file has in reserve. It makes a system call. */
+  get allocatedBytes(): number {
+    // On a file system that compresses, the file takes less than its size.
+    return Math.max(this.sizeBytes, this.#queue.store.file.allocatedBytes());
+  }
+
   /** The size of the changes that are not in the file yet. */
   get uncommittedBytes(): number {
     let bytes = 0;
@@ -527,11 +532,10 @@ export class Backend {
   /**
    * Shrinks the file online, without blocking reads or writes. `done` receives an error only if the
    * backend is closed first. If a defragmentation is already running, it is extended to cover newly
-   * freed pages. Without `pace`, it runs at full speed. With `repacks`, it also reclaims the space
-   * in partly empty pages, for which it reads the whole file.
+   * freed pages.
    */
-  defragment(done: (error: Error | null) => void, pace?: Pace, repacks = false): void {
-    this.#queue.defragmentation.start(done, pace, repacks);
+  defragment(done: (error: Error | null) => void, options: DefragmentOptions = {}): void {
+    this.#queue.defragmentation.start(done, options);
   }
 
   /** False while the disk is too full for `defragment` to repack. */

@@ -436,7 +436,8 @@ export class CommitQueue {
   /** Truncates the file step by step, giving priority to a pending commit. */
   readonly #truncate = (): void => {
     if (this.#isBusy) return;
-    this.#isTruncating = this.#store.truncateStep(this.defragmentation.mayShrink, () => {
+    const { keepsReserve, mayShrink } = this.defragmentation;
+    this.#isTruncating = this.#store.truncateStep(keepsReserve, mayShrink, () => {
       this.#isTruncating = false;
       if (this.#state === "failed") this.#closeIfIdle();
       else this.#runPending();

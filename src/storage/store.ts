@@ -156,9 +156,13 @@ export class Store {
    * Truncates up to `TRUNCATE_STEP_BYTES` of unused space from the end of the file, then calls
    * `done`. Returns false and does not call `done` if there is little unused space or `isAllowed`
    * returns false. This method must not be called during a commit.
+   *
+   * With `keepsReserve`, even a small file keeps `GROWTH_BYTES` of the blocks that it has. They let
+   * the member continue when another program fills the disk, as etcd's free pages do.
    */
-  truncateStep(isAllowed: () => boolean, done: () => void): boolean {
-    const lengthBytes = fileLengthFor((this.db.neededPageCount + 1) * this.db.pageSize);
+  truncateStep(keepsReserve: boolean, isAllowed: () => boolean, done: () => void): boolean {
+    const neededBytes = (this.db.neededPageCount + 1) * this.db.pageSize;
+    const lengthBytes = keepsReserve ? neededBytes + GROWTH_BYTES : fileLengthFor(neededBytes);
     const excessBytes = this.#fileSizeBytes - lengthBytes;
     // Keep up to one growth increment of unused space. Otherwise the file would have to grow again
     // soon after the truncation.

@@ -167,6 +167,21 @@ function diskSuite(name: string, makeDisk: () => { disk: Disk; root: string; end
     );
 
     it(
+      "allocates the blocks of a file, and keeps its contents",
+      withDisk((disk, root) => {
+        const file = disk.open(`${root}/a`, { mode: "create" });
+        file.writeBlocking(Uint8Array.of(7), 0);
+        file.allocate(1 << 20);
+        file.allocate(10);
+        const read = new Uint8Array(2).fill(1);
+        file.read(read, 0);
+        assert.deepEqual([file.sizeBytes(), ...read], [1 << 20, 7, 0]);
+        assert.ok(file.allocatedBytes() >= 1 << 20);
+        file.close();
+      }),
+    );
+
+    it(
       "locks a file or a directory",
       withDisk((disk, root) => {
         disk.open(`${root}/a`, { mode: "create" }).close();

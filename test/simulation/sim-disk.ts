@@ -82,7 +82,7 @@ export class SimDisk implements Disk {
   #callsUntilPowerLoss = Infinity;
   /** The result of `freeBytes`. Tests set it; writes do not reduce it. */
   availableBytes: number = Number.POSITIVE_INFINITY;
-  /** If finite, `freeBytes` is this minus the size of the files. Writes still succeed beyond it. */
+  /** If finite, `freeBytes` is this minus the files' blocks, and writes beyond it fail. */
   capacityBytes: number = Number.POSITIVE_INFINITY;
   availableInodes: number = Number.POSITIVE_INFINITY;
   /** If true, the OS page cache contains only pages that were prefetched. */
@@ -266,9 +266,16 @@ export class SimDisk implements Disk {
     if (this.capacityBytes === Number.POSITIVE_INFINITY) return this.availableBytes;
     const sizeOf = (node: SimNode): number =>
       node.kind === "file"
-        ? node.visible.sizeBytes
+        ? node.allocatedBytes
         : [...node.entries.values()].reduce((sum, child) => sum + sizeOf(child), 0);
-    return this.capacityBytes - sizeOf(this.#root);
+    return Math.max(0, this.capacityBytes - sizeOf(this.#root));
+  }
+
+  /** Returns an error if the disk lacks the space to allocate a file's blocks up to `endBytes`. */
+  spaceError(node: SimFileNode, endBytes: number, path: string): Error | null {
+    const neededBytes = endBytes - node.allocatedBytes;
+    if (neededBytes <= 0 || this.capacityBytes === Number.POSITIVE_INFINITY) return null;
+    return neededBytes <= this.freeBytes() ? null : diskError("ENOSPC", "write", path);
   }
 
   list(directory: string): string[] {
@@ -480,6 +487,8 @@ export class SimFile implements File {
   writeBlocking(bytes: Uint8Array, position: number): void {
     const node = this.#writable();
     this.#disk.recordBlockingCall("write", this.path);
+    const spaceError = this.#disk.spaceError(node, position + bytes.length, this.path);
+    if (spaceError !== null) throw spaceError;
     const error = this.#disk.countAndGetError("write", this.path);
     const change = newChange(
       position,
@@ -492,6 +501,11 @@ export class SimFile implements File {
 
   write(bytes: Uint8Array, position: number, done: Done): void {
     const node = this.#writable();
+    const spaceError = this.#disk.spaceError(node, position + bytes.length, this.path);
+    if (spaceError !== null) {
+      this.#later(this.#drawMs(this.#disk.writeMs), () => done(spaceError));
+      return;
+    }
     const error = this.#disk.countAndGetError("write", this.path);
     const change = newChange(
       position,
@@ -538,6 +552,18 @@ export class SimFile implements File {
     const node = this.#writable();
     this.#disk.count("truncate", this.path);
     node.apply({ position: sizeBytes, bytes: undefined, synced: false, orphaned: false });
+  }
+
+  allocate(sizeBytes: number): void {
+    const node = this.#writable();
+    const spaceError = this.#disk.spaceError(node, sizeBytes, this.path);
+    if (spaceError !== null) throw spaceError;
+    this.truncate(Math.max(sizeBytes, this.sizeBytes()));
+    node.allocatedBytes = Math.max(node.allocatedBytes, sizeBytes);
+  }
+
+  allocatedBytes(): number {
+    return this.#file("fstat").allocatedBytes;
   }
 
   truncateGradually(sizeBytes: number, done: Done): void {

@@ -30,16 +30,24 @@ export class SimFileNode {
   readonly visible: SimBytes;
   readonly inFlight: Set<Change> = new Set();
   readonly locks: Map<object, LockKind> = new Map();
+  /** The part of the file that takes disk space. The only hole that is modeled is at the end. */
+  allocatedBytes: number;
   readonly #durable: SimBytes;
   #atRisk: Change[] = [];
 
-  constructor(content: SimBytes = new SimBytes()) {
+  constructor(content: SimBytes = new SimBytes(), allocatedBytes: number = content.sizeBytes) {
     this.visible = content;
+    this.allocatedBytes = Math.min(allocatedBytes, content.sizeBytes);
     this.#durable = content.clone();
   }
 
   apply(change: Change): void {
     applyTo(this.visible, change);
+    const { position, bytes } = change;
+    this.allocatedBytes =
+      bytes === undefined
+        ? Math.min(this.allocatedBytes, position)
+        : Math.max(this.allocatedBytes, position + bytes.length);
     this.#atRisk.push(change);
   }
 
@@ -83,7 +91,7 @@ export class SimFileNode {
       if (change.synced) applyTo(content, change);
       else applyWithFate(content, change, random.pick(fates), random);
     }
-    return new SimFileNode(content);
+    return new SimFileNode(content, this.allocatedBytes);
   }
 }
 

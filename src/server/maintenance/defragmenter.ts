@@ -124,7 +124,8 @@ export class Defragmenter {
       // etcd's defragmentation always repacks, and its users rely on that to end a NOSPACE alarm.
       const repacks = requester === "repack" || (requester === "client" && isNearQuota);
       const { deletedBytes } = compaction;
-      yield* waitFor<null>((resume) => backend.defragment(resume, pace, repacks));
+      const options = { pace, repacks, keepsReserve: requester !== "client" };
+      yield* waitFor<null>((resume) => backend.defragment(resume, options));
       if (repacks && backend.canRepack) this.#lastRepack = { replacementCount, deletedBytes };
       // Start over if a snapshot has replaced the database meanwhile. If the leader had not
       // finished its compaction, the new database contains the compacted revisions again.

@@ -6,6 +6,9 @@
 // Where possible, an obsolete segment is recycled (zeroed and reused as the next segment), because
 // deleting a 64 MB file stalls all writes for 200 ms on a file system with online discard (ext4
 // with `discard`).
+//
+// As in etcd, the active segment has all its blocks allocated, so that the log can still be written
+// for a while after another program has filled the disk.
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Disk, Done, File, Timer } from "../../io/io.ts";
@@ -23,12 +26,6 @@ const PREALLOCATE_AT_FRACTION = 1 / 4;
  * that it finishes before the next segment is needed.
  */
 const PREALLOCATION_SPEED_FACTOR = 1.5;
-/**
- * Writing to a sparse (not preallocated) segment forces a file system journal commit, which also
- * flushes database pages and doubles the latency and CPU cost. After this many bytes in a sparse
- * segment, the WAL therefore preallocates the next segment, and rotates as soon as it is ready.
- */
-const MAX_SPARSE_WRITE_BYTES = 1024 * 1024;
 
 /**
  * The name of a recycled segment while it is being zeroed. It must not be 0.tmp, etcd's name for a
@@ -56,13 +53,6 @@ export class SegmentFiles {
   readonly #segments: SegmentName[];
   #file: File;
   #offset: number;
-  /**
-   * True if the active segment is not preallocated, in which case the WAL rotates early. The
-   * segment that is active at startup is always sparse, because `#openTail` truncates it.
-   */
-  #isSparse = true;
-  /** The next segment is prepared when the offset reaches this value. */
-  #prepareAtOffset: number;
   #next: SegmentPreallocator | undefined;
   /** A log index. Segments that contain only earlier entries can be purged. */
   #releasedIndex = 0;
@@ -82,10 +72,6 @@ export class SegmentFiles {
     this.#durable = options.durable ?? true;
     this.#segments = listSegments(options.disk, options.directory);
     this.#offset = tail.offset;
-    this.#prepareAtOffset = Math.min(
-      this.#segmentBytes * PREALLOCATE_AT_FRACTION,
-      tail.offset + MAX_SPARSE_WRITE_BYTES,
-    );
     this.#file = this.#openTail(tail);
   }
 
@@ -99,6 +85,12 @@ export class SegmentFiles {
     return this.#segmentBytes;
   }
 
+  /** How much more can be written without any free disk space. It makes a system call. */
+  get reservedBytes(): number {
+    const nextBytes = this.#next?.isAllocated ? this.#segmentBytes : 0;
+    return Math.max(0, this.#file.allocatedBytes() - this.#offset) + nextBytes;
+  }
+
   /** Writes after the last record. Call `advance` on success. */
   write(bytes: Uint8Array, done: Done): void {
     this.#file.write(bytes, this.#offset, done);
@@ -107,8 +99,9 @@ export class SegmentFiles {
   /** Advances the write offset. Returns true if the WAL must rotate. */
   advance(writtenBytes: number): boolean {
     this.#offset += writtenBytes;
-    if (this.#offset >= this.#segmentBytes || (this.#isSparse && this.#next?.isFilled)) return true;
-    if (this.#next === undefined && this.#offset >= this.#prepareAtOffset) {
+    if (this.#offset >= this.#segmentBytes) return true;
+    const prepareAtOffset = PREALLOCATE_AT_FRACTION * this.#segmentBytes;
+    if (this.#next === undefined && this.#offset >= prepareAtOffset) {
       if (this.#canPurgeOldest) this.#recycleOldest();
       else {
         this.#next = this.#newPreallocator();
@@ -116,10 +109,8 @@ export class SegmentFiles {
       }
     }
     if (this.#next !== undefined) {
-      const progress =
-        (this.#offset - this.#prepareAtOffset) / (this.#segmentBytes - this.#prepareAtOffset);
+      const progress = (this.#offset - prepareAtOffset) / (this.#segmentBytes - prepareAtOffset);
       this.#next.targetProgress = PREALLOCATION_SPEED_FACTOR * progress;
-      if (this.#isSparse) this.#next.followLogWrite();
     }
     return false;
   }
@@ -159,7 +150,7 @@ export class SegmentFiles {
   rotate(firstIndex: number, header: () => Uint8Array, done: Done): void {
     const next = this.#next ?? this.#newPreallocator();
     this.#next = next;
-    next.take((error, file, isFilled) => {
+    next.take((error, file) => {
       if (file === undefined) {
         done(error);
         return;
@@ -173,7 +164,6 @@ export class SegmentFiles {
           done(writeError);
           return;
         }
-        this.#isSparse = !isFilled;
         this.#switchTo(file, next.path, firstIndex, headerBytes, done);
       });
     });
@@ -242,7 +232,7 @@ export class SegmentFiles {
     const path = `${this.#directory}/${tail.segment.name}`;
     const file = this.#disk.open(path, { mode: "write", durable: this.#durable });
     file.truncate(tail.offset);
-    file.truncate(Math.max(tail.offset, this.#segmentBytes));
+    allocateSegment(file, this.#segmentBytes, this.#log);
     file.syncBlocking();
     return file;
   }
@@ -270,10 +260,6 @@ export class SegmentFiles {
     const sequence = this.#segments.at(-1)!.sequence + 1;
     const name = segmentName(sequence, firstIndex);
     this.#file = file;
-    const prepareAt = this.#segmentBytes * PREALLOCATE_AT_FRACTION;
-    this.#prepareAtOffset = this.#isSparse
-      ? Math.min(prepareAt, MAX_SPARSE_WRITE_BYTES)
-      : prepareAt;
     this.#segments.push({ name, sequence, firstIndex });
     const endOffset = this.#offset;
     this.#offset = headerBytes;
@@ -291,12 +277,28 @@ export class SegmentFiles {
   }
 }
 
+/**
+ * Allocates the blocks of a segment. If the disk lacks the space, the segment stays sparse, because
+ * a member that starts anyway can serve reads and deletes. etcd exits instead.
+ */
+function allocateSegment(file: File, sizeBytes: number, log: Logger): void {
+  const usedBytes = file.sizeBytes();
+  try {
+    file.allocate(sizeBytes);
+  } catch (error) {
+    log.warn("failed to preallocate the WAL segment", { path: file.path, error });
+    // A partial allocation would leave no space for the database.
+    file.truncate(usedBytes);
+    file.truncate(Math.max(usedBytes, sizeBytes));
+  }
+}
+
 // Preallocates the next segment in the background, under a temporary name that is ignored when the
 // WAL is read. Filling it with zeros makes later writes faster. The zeros are written in small,
 // paced chunks so that WAL writes do not queue behind them. If preallocation falls behind, it uses
 // larger chunks and no pauses.
 //
-// If the segment is needed before it is filled, the rest stays sparse. Installing a leader's
+// If the segment is needed before it is filled, the rest is only allocated. Installing a leader's
 // snapshot starts a new segment and must not wait for the zeros: writing 64 MB takes a second, or
 // more than 30 s on a busy disk.
 
@@ -304,17 +306,10 @@ const CHUNK_BYTES = 256 * 1024;
 const CATCH_UP_CHUNK_BYTES = 4 * CHUNK_BYTES;
 /** The pause between chunks. At this pace, 64 MB takes about a second. */
 const PAUSE_MS = 4;
-/**
- * Filling a segment takes about 200 ms of CPU time, and each write to a sparse one costs a little
- * extra. A member that has just started therefore fills a chunk for every few writes to its log.
- * At full pace, one with a small CPU limit would be throttled while it catches up.
- */
-const LOG_WRITES_PER_CHUNK = 4;
-const MAX_PAUSE_MS = 250;
 
 const zeros = new Uint8Array(CATCH_UP_CHUNK_BYTES);
 
-type TakeCallback = (error: Error | null, file: File | undefined, isFilled: boolean) => void;
+type TakeCallback = (error: Error | null, file: File | undefined) => void;
 
 class SegmentPreallocator {
   readonly path: string;
@@ -332,9 +327,6 @@ class SegmentPreallocator {
   #writingBytes = 0;
   #isClosed = false;
   #pause: Timer | undefined;
-  #pauseMs = PAUSE_MS;
-  readonly #createdMs: number;
-  #logWriteCount = 0;
   #onTaken: TakeCallback | undefined;
 
   constructor(options: {
@@ -351,18 +343,11 @@ class SegmentPreallocator {
     this.path = options.path;
     this.#sizeBytes = options.sizeBytes;
     this.#durable = options.durable;
-    this.#createdMs = options.clock.monotonicMs();
   }
 
-  /** Adapts the pace to the average time between the calls. See `LOG_WRITES_PER_CHUNK`. */
-  followLogWrite(): void {
-    const intervalMs = (this.#clock.monotonicMs() - this.#createdMs) / ++this.#logWriteCount;
-    this.#pauseMs = Math.min(MAX_PAUSE_MS, Math.max(PAUSE_MS, LOG_WRITES_PER_CHUNK * intervalMs));
-  }
-
-  /** True once the whole file has been filled with zeros. */
-  get isFilled(): boolean {
-    return this.#file !== undefined && this.#filledBytes === this.#sizeBytes;
+  /** True if `prepare` has succeeded. */
+  get isAllocated(): boolean {
+    return this.#file !== undefined;
   }
 
   /**
@@ -374,6 +359,7 @@ class SegmentPreallocator {
     try {
       if (exists) this.#recycle();
       else this.#create();
+      this.#file!.allocate(this.#sizeBytes);
       this.#writeZeros();
     } catch (error) {
       this.#fail(error as Error);
@@ -433,7 +419,7 @@ class SegmentPreallocator {
   }
 
   #handOver(): void {
-    const { isFilled } = this;
+    const isFilled = this.#filledBytes === this.#sizeBytes;
     let file = this.#file!;
     try {
       if (!isFilled && this.#isRecycled) {
@@ -441,7 +427,7 @@ class SegmentPreallocator {
         file.close();
         file = this.#create();
       }
-      if (!isFilled) file.truncate(this.#sizeBytes);
+      if (!isFilled) allocateSegment(file, this.#sizeBytes, this.#log);
     } catch (error) {
       this.#fail(error as Error);
       return;
@@ -450,7 +436,7 @@ class SegmentPreallocator {
     this.#onTaken = undefined;
     this.#file = undefined;
     this.#isClosed = true;
-    taker(null, file, isFilled);
+    taker(null, file);
   }
 
   readonly #onWritten = (error: Error | null): void => {
@@ -467,7 +453,7 @@ class SegmentPreallocator {
     this.#filledBytes += writtenBytes;
     if (this.#onTaken !== undefined) this.#handOver();
     else if (this.#isBehind) this.#writeZeros();
-    else this.#pause = this.#clock.after(this.#pauseMs, this.#writeZeros);
+    else this.#pause = this.#clock.after(PAUSE_MS, this.#writeZeros);
   };
 
   #fail(error: Error): void {
@@ -475,7 +461,7 @@ class SegmentPreallocator {
     const taker = this.#onTaken;
     this.#onTaken = undefined;
     if (taker !== undefined) {
-      taker(error, undefined, /* isFilled */ false);
+      taker(error, undefined);
       return;
     }
     const fields = { path: this.path, error };

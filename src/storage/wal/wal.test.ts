@@ -188,10 +188,8 @@ describe("Wal", () => {
     const names = fixture.disk.list("/m/wal").filter((name) => name.endsWith(".wal"));
     assert.deepEqual(names.slice(0, 3), [
       "0000000000000000-0000000000000000.wal",
-      // The first segment is sparse, not filled with zeros. The WAL therefore rotates early, once a
-      // quarter of the segment is used and the next segment has been preallocated.
-      "0000000000000001-0000000000000004.wal",
-      "0000000000000002-000000000000000c.wal",
+      "0000000000000001-0000000000000009.wal",
+      "0000000000000002-0000000000000011.wal",
     ]);
     assert.equal(fixture.contents().entries.length, 40);
     assert.deepEqual(fixture.contents().hardState, state(1, 39));
@@ -203,44 +201,30 @@ describe("Wal", () => {
     assert.equal(fixture.contents().entries.at(-1)!.term, 2);
   });
 
-  it("rotates out of a sparse segment after 1 MiB, even after a restart", () => {
+  it("fills a segment before it rotates, even after a restart and on a full disk", () => {
     const megabyte = 1024 * 1024;
     const fixture = new Fixture(16 * megabyte);
-    const segments = (): number => {
-      return fixture.disk.list("/m/wal").filter((name) => name.endsWith(".wal")).length;
-    };
     let wal = fixture.create();
     let index = 0;
-    for (const expected of [2, 3]) {
-      fixture.append(wal, [entry(++index, 1, megabyte / 2)]);
-      assert.equal(segments(), expected - 1);
-      fixture.append(wal, [entry(++index, 1, megabyte / 2)]);
-      fixture.runUntilIdle();
-      fixture.append(wal, [entry(++index)]);
-      assert.equal(segments(), expected);
-      // A preallocated segment is used in full.
-      for (let at = 0; at < 3; at++) fixture.append(wal, [entry(++index, 1, megabyte)]);
-      fixture.runUntilIdle();
-      fixture.append(wal, [entry(++index)]);
-      assert.equal(segments(), expected);
+    for (let run = 0; run < 3; run++) {
+      fixture.disk.capacityBytes = 16 * megabyte;
+      assert.equal(fixture.disk.freeBytes(), 0);
+      for (let at = 0; at < 5; at++) {
+        fixture.append(wal, [entry(++index, 1, megabyte)]);
+        fixture.runUntilIdle();
+      }
       wal.close();
       wal = fixture.open().wal;
     }
+    assert.equal(listSegments(fixture.disk, "/m/wal").length, 1);
     assert.equal(fixture.contents().entries.length, index);
   });
 
-  it("leaves a sparse segment at a pace that follows the rate of writes", () => {
-    for (const intervalMs of [2, 25]) {
-      const fixture = new Fixture(16 * 1024 * 1024);
-      const wal = fixture.create();
-      let index = 1;
-      fixture.append(wal, [entry(index, 1, 1024 * 1024)]);
-      while (listSegments(fixture.disk, "/m/wal").length === 1 && index < 1000) {
-        fixture.world.runFor(intervalMs);
-        fixture.append(wal, [entry(++index)]);
-      }
-      assert.ok(index > 150 && index < 400, `${index} writes, one every ${intervalMs} ms`);
-    }
+  it("opens on a disk that is too small for a segment, and leaves its space free", () => {
+    const fixture = new Fixture(1_000_000);
+    fixture.disk.capacityBytes = 500_000;
+    fixture.append(fixture.create(), [entry(1)]);
+    assert.ok(fixture.disk.freeBytes() > 490_000);
   });
 
   it("starts every segment with the latest hard state", () => {
@@ -514,7 +498,7 @@ describe("Wal", () => {
     const fixture = new Fixture(2_000_000);
     const wal = fixture.create();
     wal.purge(2);
-    const count = 120;
+    const count = 125;
     for (let index = 1; index <= count; index++) {
       fixture.append(wal, [entry(index, 1, 100_000)]);
       fixture.world.runFor(100);

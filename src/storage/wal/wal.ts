@@ -95,7 +95,7 @@ export class Wal {
     encoder.addSnapshot({ index: 0, term: 0 });
     const file = disk.open(`${path}.tmp`, { mode: "create" });
     try {
-      // Leave the file sparse. Zeroing 64 MB would delay startup, and a small WAL does not benefit.
+      // `open` allocates the blocks.
       file.truncate(options.segmentBytes ?? SEGMENT_BYTES);
       file.writeBlocking(encoder.view(), 0);
       file.syncBlocking();
@@ -175,6 +175,11 @@ export class Wal {
   /** In ascending order. */
   get segments(): readonly SegmentName[] {
     return this.#files.segments;
+  }
+
+  /** How much more can be appended without any free disk space. It makes a system call. */
+  get reservedBytes(): number {
+    return this.#files.reservedBytes;
   }
 
   /**
