@@ -228,7 +228,7 @@ groups:
         for: 1m
         labels: { severity: info }
         annotations:
-          summary: "{{ with $labels.member }}{{ . }}: {{ end }}History that `--auto-compaction-retention` would keep did not fit, and was compacted."
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}History that is recent, or that `--auto-compaction-retention` would keep, did not fit."
           runbook_url: docs/runbooks/{{ $labels.runbook }}.md
       - alert: EtcdPrefixQuota
         expr: job:quorate_problems:max{code="prefix-quota", severity="info"}

@@ -68,6 +68,7 @@ export interface MemberHealth {
   readonly report?: {
     readonly version?: string;
     readonly db_size?: Int64;
+    readonly history_age_ms?: Int64;
     readonly resources?: readonly Resource[];
     readonly certificates?: readonly Certificate[];
     readonly backup?: {

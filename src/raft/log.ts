@@ -92,6 +92,11 @@ export class RaftLog {
     return this.#bytesBetween(this.applying, this.commit);
   }
 
+  /** The same for all entries that are not applied, whether or not they are committed. */
+  get pendingBytes(): number {
+    return this.#bytesBetween(Math.max(this.applied, this.offset), this.last);
+  }
+
   /** Returns the approximate memory usage of the entries in (after, last]. */
   #bytesBetween(after: number, last: number): number {
     return this.#totalBytes[last & this.#mask]! - this.#totalBytes[after & this.#mask]!;

@@ -404,6 +404,11 @@ export class Raft {
     return this.#core.uncommittedBytes;
   }
 
+  /** The approximate size of the entries in the log that are not applied yet. */
+  get pendingBytes(): number {
+    return this.#core.log.pendingBytes;
+  }
+
   /** Returns the term of the entry at `index`, or -1 if it was compacted or does not exist. */
   termAt(index: number): number {
     return this.#core.log.term(index);

@@ -189,12 +189,24 @@ export function archiveText({ ageMs, revision }: ArchiveHealth): string {
   return ageMs < 0 ? "none since startup" : `${shortDurationText(ageMs)} ago, revision ${revision}`;
 }
 
-/** Returns "backend quota", "memory (RSS)", "disk /var/lib/etcd" and so on. */
+/** The scope of a backend quota that applies to live data instead of to the file. */
+export const LIVE_DATA_SCOPE = "live data";
+
+/** Returns "live data", "backend quota", "memory (RSS)", "disk /var/lib/etcd" and so on. */
 export function resourceName({ kind, scope }: Pick<Resource, "kind" | "scope">): string {
+  if (kind === "backend-quota" && scope !== "") return scope;
   if (kind === "memory") return "memory (RSS)";
   if (kind === "connections") return "connection count";
   if (kind === "inodes") return `inode count of ${scope}`;
   return `${kind.replace("-", " ")} ${scope}`.trimEnd();
+}
+
+/** Explains why the file is larger than the live data. */
+export const MANAGED_SPACE_TEXT = "history and free pages, which the member reclaims as needed";
+
+/** Returns "goes back about 15s" for `MemberReport.historyAgeMs`, or "" if that is unknown. */
+export function historyAgeText(ageMs: number): string {
+  return ageMs === 0 ? "" : `goes back about ${shortDurationText(ageMs)}`;
 }
 
 /** A measurement of this age is no longer presented as current. */

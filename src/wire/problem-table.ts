@@ -107,7 +107,7 @@ export const PROBLEMS: Readonly<Record<ProblemCode, ProblemType>> = {
   "evicted-data": risk(["NOTICE"], "member-down"),
   /** The backend quota is filling up. */
   "backend-quota": risk(["NOTICE", "WARNING", "CRITICAL"], "database-space"),
-  /** History that `--auto-compaction-retention` would keep did not fit, and was compacted. */
+  /** History that is recent, or that `--auto-compaction-retention` would keep, did not fit. */
   "retention-cut-short": risk(["NOTICE"], "database-space"),
   /** A prefix quota is filling up. */
   "prefix-quota": risk(["NOTICE"], "database-space"),

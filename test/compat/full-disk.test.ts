@@ -1,5 +1,6 @@
 // Tests a disk that is full at startup or fills up later. The member must log one line and exit
 // without corrupting anything, and must have every acknowledged write once space is available.
+// With auto-maintenance, a single member rejects puts before that, so most tests turn it off.
 //
 // Most tests need a mount namespace, and fail with an explanation if the kernel does not allow one.
 // The file size limit test needs no privileges.
@@ -11,6 +12,7 @@ import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { bytes } from "../../src/client/rpc/bytes.ts";
 import type { Client } from "../../src/client/rpc/client.ts";
+import { diskFull } from "../../src/server/admission/space-budget.ts";
 import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { freePorts, type Ports } from "../support/ports.ts";
 import {
@@ -28,6 +30,8 @@ const WRITERS = 20;
 /** More than the small disks can hold. */
 const MAX_LOAD_BYTES = 400 * MIB;
 const VALUE = "v".repeat(8000);
+
+const NO_MAINTENANCE = "--auto-maintenance=off";
 
 const root = temporaryDirectory("full");
 
@@ -167,7 +171,7 @@ test("an existing member reports a full disk, and starts once there is space", a
     removeLog(dataDir);
     disk.fill();
     // The WAL and the database have some free space inside, so the member may run for a while.
-    const exited = failedStart(dataDir, ports, [], program);
+    const exited = failedStart(dataDir, ports, [NO_MAINTENANCE], program);
     await writeOverHttp(ports, exited);
     const message = await exited;
     assert.match(
@@ -194,7 +198,7 @@ test("no write is lost if the disk fills up under load", { timeout: 600_000 }, a
         program,
         dataDir,
         outside: join(disk.outside, "data"),
-        flags: [],
+        flags: [NO_MAINTENANCE],
         ports: await freePorts(),
       },
       () => {
@@ -216,7 +220,7 @@ test("no write is lost if only the database's disk fills up", async () => {
   try {
     const dataDir = join(disk.path, "data");
     const program = disk.wrap(OUR_ETCD, join(root, "database.sh"));
-    const flags = ["--wal-dir", join(root, "database-wal")];
+    const flags = ["--wal-dir", join(root, "database-wal"), NO_MAINTENANCE];
     const outside = join(disk.outside, "data");
     const setup = { program, dataDir, outside, flags, ports: await freePorts() };
     const message = await fillAndRecover(setup, () => {
@@ -229,12 +233,39 @@ test("no write is lost if only the database's disk fills up", async () => {
   }
 });
 
+test("a single member outlasts a disk that another program has filled", async () => {
+  const disk = await mount("shared", 128 * MIB);
+  try {
+    const program = disk.wrap(OUR_ETCD, join(root, "shared.sh"));
+    const member = await MemberProcess.start(program, join(disk.path, "data"), await freePorts());
+    const { kv } = member.client;
+    const put = (key: string) => kv.put({ key: bytes(key), value: bytes(VALUE) });
+    for (let at = 0; at < 500; at++) await put("hot");
+    await kv.compact({ revision: 501, physical: true });
+    disk.fill();
+    // These take three times the free pages, so they need compactions.
+    for (let at = 0; at < 1500; at++) await put("hot");
+    await assert.rejects(
+      async () => {
+        for (let at = 0; ; at++) await put(`new/${at}`);
+      },
+      { message: diskFull.message },
+    );
+    await verify(member.client, new Set(["hot", "new/100"]));
+    await kv.deleteRange({ key: bytes("new/"), rangeEnd: bytes("new0") });
+    await put("after");
+    await member.stop();
+  } finally {
+    disk.unmount();
+  }
+});
+
 test("a defragmentation frees space on a full disk", async () => {
   const disk = await mount("defragment", 256 * MIB);
   try {
     const dataDir = join(disk.path, "data");
     const program = disk.wrap(OUR_ETCD, join(root, "defragment.sh"));
-    const flags = ["--auto-maintenance=off"];
+    const flags = [NO_MAINTENANCE];
     const member = await MemberProcess.start(program, dataDir, await freePorts(), flags);
     const { kv, maintenance } = member.client;
     const put = (at: number) => kv.put({ key: bytes(`key ${at % 50}`), value: bytes(VALUE) });

@@ -64,7 +64,10 @@ class Fixture {
       backend: {} as Backend,
       spaceAlarm: { disarmObsolete: () => assert.fail("retention must not disarm") },
       policyInputs: () => assert.fail("retention must not depend on the size of the store"),
-      needs: { query: () => assert.fail("retention must not wait for other members") },
+      needs: {
+        windowRevision: 0,
+        query: () => assert.fail("retention must not wait for other members"),
+      },
     });
     maintenance.start();
   }

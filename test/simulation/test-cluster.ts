@@ -62,6 +62,8 @@ interface ClusterConfig {
   readonly auth?: boolean;
   /** --auto-join on every host. Spare hosts are not listed in --initial-cluster. */
   readonly autoJoin?: boolean | { readonly spareHosts: number };
+  /** Supplies what the daemon would, such as a measurement of memory, to each new process. */
+  readonly depsFor?: (node: SimNode) => Partial<HostDeps>;
   /** `etcdctl status`, and process statistics that the test can set. */
   readonly status?: boolean;
 }
@@ -98,6 +100,7 @@ export class TestCluster {
     this.checks = new SafetyChecks(this.world.schedule);
     this.#sharedOptions = { ...(archive ? { backup: CONTINUOUS_BACKUP } : {}), ...options };
     this.world.network.onSent = (message) => this.#observeSent(message);
+    if (config.depsFor !== undefined) this.#features.push({ depsFor: config.depsFor });
     // Features are set up in this order, so that the archive includes the others' writes.
     if (autoJoin) {
       this.#features.push(new AutoJoinFeature(this, autoJoin === true ? 0 : autoJoin.spareHosts));

@@ -4,7 +4,12 @@ import type { ComponentChildren } from "preact";
 import { shortDurationText } from "../../base/duration-text.ts";
 import { countOf, percentOf } from "../../base/english.ts";
 import { humanSize } from "../../base/human-size.ts";
-import { isWorking } from "../../wire/health-report.ts";
+import {
+  historyAgeText,
+  isWorking,
+  LIVE_DATA_SCOPE,
+  MANAGED_SPACE_TEXT,
+} from "../../wire/health-report.ts";
 import { alignSeries, recentSamples } from "../cluster-stats.ts";
 import { formatCount, formatLatency, formatRounded } from "../format.ts";
 import {
@@ -39,7 +44,7 @@ export function OverviewPage({ health }: { readonly health: HealthReport }) {
       <HealthBanner health={health} />
       <dl class="tiles">
         <FaultToleranceTile health={health} />
-        <ResourceTile health={health} kind="backend-quota" label="Backend quota" />
+        <QuotaTile health={health} />
         <ResourceTile health={health} kind="disk" label="Disk" />
         <RequestRateTile series={series.data ?? []} />
         <LatencyTile series={series.data ?? []} />
@@ -121,7 +126,19 @@ function reachableMembers({ members = [] }: HealthReport): MemberHealth[] {
 }
 
 /** Shows a resource on the member where it is closest to its limit. */
+function QuotaTile({ health }: { readonly health: HealthReport }) {
+  const reports = reachableMembers(health).map(({ report }) => report);
+  const resources = reports.flatMap((report) => report?.resources ?? []);
+  if (!resources.some(({ scope }) => scope === LIVE_DATA_SCOPE))
+    return <ResourceTile health={health} kind="backend-quota" label="Backend quota" />;
+  const ageMs = reports.map((report) => toNumber(report?.history_age_ms)).find((ms) => ms > 0);
+  const age = ageMs === undefined ? "" : ` History ${historyAgeText(ageMs)}.`;
+  const note = `The rest of the file is ${MANAGED_SPACE_TEXT}.${age}`;
+  return <ResourceTile health={health} kind="backend-quota" label="Live data" note={note} />;
+}
+
 function ResourceTile(props: {
+  readonly note?: string;
   readonly health: HealthReport;
   readonly kind: string;
   readonly label: string;
@@ -150,6 +167,7 @@ function ResourceTile(props: {
       {humanSize(used)} of {humanSize(limit)}
       {exhaustedInMs > 0 && `, full in ${shortDurationText(exhaustedInMs)}`}
       <Meter fraction={used / limit} severity={severity} />
+      {props.note}
     </Tile>
   );
 }

@@ -11,6 +11,7 @@ import type { RpcError } from "../../wire/status.ts";
 import { Proposals, type Waiter } from "../replication/proposals.ts";
 import { ServerMetrics } from "../server-metrics.ts";
 import { Admission, MAX_UNCOMMITTED_BYTES } from "./admission.ts";
+import { diskFull, type Shortage } from "./space-budget.ts";
 import { WriteQueue } from "./write-queue.ts";
 
 const { Put, DeleteRange, LeaseRevoke, Compaction } = RequestField;
@@ -27,6 +28,7 @@ class Fixture {
     lead: 1n,
     term: 1,
     uncommittedBytes: 0,
+    pendingBytes: 0,
     propose: (data: Uint8Array) => {
       if (this.raft.lead === 0n) return "unavailable" as const;
       this.entries.push(data);
@@ -34,7 +36,7 @@ class Fixture {
     },
   };
   readonly proposals: Proposals;
-  readonly budget = { pressure: 0 };
+  readonly budget = { pressure: 0, shortageFor: (): Shortage | undefined => undefined };
   readonly flowControl = { slowdown: 0, minBytesPerMs: 1 };
   readonly writeQueue: WriteQueue;
   readonly #admission: Admission;
@@ -60,10 +62,16 @@ class Fixture {
       bulkWindow: { isBulk: (bytes) => bytes > 2048, isOpen: () => true },
       maxDelayedBytes: 100_000,
     });
-    const memory = { checkProposal: () => null };
+    const memory = { checkDeletion: () => null };
     this.proposals = proposals;
     this.writeQueue = writeQueue;
-    this.#admission = new Admission({ ...env, proposals, writeQueue, memory } as never);
+    this.#admission = new Admission({
+      ...env,
+      proposals,
+      writeQueue,
+      memory,
+      budget: this.budget,
+    } as never);
   }
 
   /** Returns the error if the request is rejected immediately. Then reuses the request's memory. */
@@ -117,6 +125,19 @@ test("writes that wait for a leader or for space count as uncommitted until they
     assert.equal(fixture.errors.length, 2, "the first one has timed out");
     assert.equal(put(), undefined);
   }
+});
+
+test("a write waits for a shortage to end, and fails if it lasts", () => {
+  const fixture = new Fixture();
+  fixture.budget.shortageFor = () => ({ error: diskFull, maxWaitMs: 3000 });
+  fixture.write(Put, "<first>");
+  fixture.pass(2000);
+  fixture.write(Put, "<second>");
+  fixture.pass(2000);
+  assert.deepEqual([fixture.errors, fixture.proposed], [[diskFull], []]);
+  fixture.budget.shortageFor = () => undefined;
+  fixture.pass(10);
+  assert.deepEqual(fixture.proposed, ["<second>"]);
 });
 
 test("writes wait for space in arrival order, and only deletes overtake them", () => {

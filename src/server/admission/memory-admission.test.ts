@@ -24,10 +24,13 @@ class Fixture {
   readonly clock = new ManualClock();
   readonly log = new RecordingLog();
   memory = { usedBytes: 0, limitBytes: GIB, heapUsedBytes: 0, heapLimitBytes: GIB };
+  readonly quota = { countsFile: true };
   readonly admission = new MemoryAdmission({
     clock: this.clock,
     log: this.log,
     mvcc: this.applied.state.mvcc,
+    quota: this.quota,
+    pendingBytes: () => 0,
     memory: { read: () => this.memory, collectGarbage: () => this.onCollectGarbage() },
   });
 
@@ -42,7 +45,7 @@ class Fixture {
   }
 
   rejects(field: number, body: Uint8Array): boolean {
-    const rejection = this.admission.checkProposal(field, body, 0, body.length);
+    const rejection = this.admission.checkGrowth(field, body, 0, body.length);
     assert.ok(rejection === null || rejection === memoryExhausted);
     return rejection !== null;
   }
@@ -77,10 +80,9 @@ test("with memory exhausted, only new keys and leases are rejected", () => {
 test("with memory exhausted, updates are rejected if history keeps growing", () => {
   const fixture = new Fixture();
   // This limit allows 100 old revisions.
-  fixture.measure({ usedBytes: 1000, limitBytes: 80_000 });
-  assert.equal(fixture.admission.maxHistoryRecords, Number.POSITIVE_INFINITY);
-  fixture.measure({ usedBytes: 59_000 });
-  assert.equal(fixture.admission.maxHistoryRecords, 100);
+  fixture.measure({ usedBytes: 1000, limitBytes: 96_000 });
+  fixture.measure({ usedBytes: 89_000 });
+  assert.equal(fixture.admission.maxHistoryBytes, 2400);
   assert.ok(!fixture.admission.needsCompaction);
   for (let n = 0; n < 200; n++) fixture.applied.put("old", "1");
   fixture.admission.update();
@@ -90,9 +92,35 @@ test("with memory exhausted, updates are rejected if history keeps growing", () 
   fixture.admission.update();
   const body = encodePutRequest({ key: bytes("old") });
   assert.equal(
-    fixture.admission.checkProposal(RequestField.Put, body, 0, body.length),
+    fixture.admission.checkGrowth(RequestField.Put, body, 0, body.length),
     historyTooLong,
   );
+});
+
+test("history's budget follows the memory that is in use, and ignores garbage", () => {
+  const fixture = new Fixture();
+  const budgetAt = (usedRatio: number): number => {
+    fixture.measure({ usedBytes: usedRatio * (GIB - 2 ** 26) });
+    return Math.round((100 * fixture.admission.maxHistoryBytes) / (GIB - 2 ** 26));
+  };
+  // Nothing is collected below the warning watermark, so an increase there may be garbage.
+  assert.deepEqual([0.2, 0.7, 0.85, 0.4].map(budgetAt), [30, 30, 3, 20]);
+});
+
+test("exhaustion counts as temporary until a measurement has followed the compaction", () => {
+  const fixture = new Fixture();
+  const { admission, applied } = fixture;
+  fixture.quota.countsFile = false;
+  for (let n = 0; n < 10; n++) applied.put(`${n}`.padEnd(2000, "k"), "");
+  applied.delete("0", "a");
+  applied.put("other", "");
+  fixture.measure({ usedBytes: 89_000, limitBytes: 96_000 });
+  assert.ok(admission.isReclaiming && admission.stats()!.pressure === "high");
+  applied.compact(applied.state.mvcc.currentRevision);
+  applied.finishCompaction();
+  assert.ok(admission.isReclaiming && !fixture.log.has("memory is full"));
+  fixture.measure({});
+  assert.ok(!admission.isReclaiming && admission.stats()!.pressure === "exhausted");
 });
 
 test("a deletion of more keys than memory allows is rejected", () => {
@@ -100,7 +128,7 @@ test("a deletion of more keys than memory allows is rejected", () => {
   for (let n = 0; n < 100; n++) fixture.applied.put(`/a/${"k".repeat(1000)}/${n}`, "1");
   fixture.applied.put("/b/1", "1");
   const rejection = (field: number, body: Uint8Array) =>
-    fixture.admission.checkProposal(field, body, 0, body.length);
+    fixture.admission.checkDeletion(field, body, 0, body.length);
   const all = encodeDeleteRangeRequest({ key: bytes("/"), rangeEnd: bytes("0") });
   const inTxn = encodeTxnRequest({
     success: [{ requestDeleteRange: { key: bytes("/"), rangeEnd: bytes("0") } }],
@@ -163,9 +191,16 @@ test("client buffers are evicted before new keys are rejected", () => {
     if (bytes < 0) heldBytes += bytes;
     return bytes < 0;
   };
-  const { clock, log } = fixture;
+  const { clock, log, quota } = fixture;
   const memory = { read, collectGarbage() {}, adjustClientBudget };
-  const admission = new MemoryAdmission({ clock, log, mvcc: fixture.applied.state.mvcc, memory });
+  const admission = new MemoryAdmission({
+    clock,
+    log,
+    mvcc: fixture.applied.state.mvcc,
+    memory,
+    quota,
+    pendingBytes: () => 0,
+  });
   for (let n = 0; n < 100; n++) {
     admission.update();
     clock.advance(100);
@@ -182,8 +217,7 @@ test("the index slots of deleted keys count as free", () => {
   fixture.applied.put("other", "1");
   fixture.applied.compact(fixture.applied.state.mvcc.currentRevision);
   fixture.applied.finishCompaction();
-  const { indexBytes } = fixture.applied.state.mvcc;
-  assert.equal(fixture.admission.measure()!.usedBytes, 0.9 * GIB - (100 / 101) * indexBytes);
+  assert.equal(fixture.admission.measure()!.usedBytes, 0.9 * GIB - 100 * 64);
 });
 
 test("startup warns when the key index is projected to exceed the memory limit", () => {

@@ -4,9 +4,11 @@
 //   0 ──────────── used ──────── 80% ───────── 90% ───── limit
 //                                warning       new keys and leases are rejected
 //
-// The two thresholds are called watermarks. Old revisions use memory too. Above the warning
-// watermark, auto-maintenance compacts them. If their number keeps growing while new keys are being
-// rejected, updates of existing keys are rejected as well.
+// The two thresholds are called watermarks. History (old revisions and deleted keys) uses memory
+// too. It gets half of what everything else leaves below the warning watermark, and
+// auto-maintenance keeps it within that budget (space-budget.ts). At the rejection watermark, the
+// budget drops to its minimum, and new keys wait for that compaction instead of being rejected.
+// Without auto-maintenance, updates are rejected as well if history keeps growing.
 //
 // The same watermarks apply to V8's heap limit. Garbage can be half of a small member's memory, so
 // a full GC (about 30 ms) runs before the member acts on a crossed watermark. If the memory limit
@@ -24,6 +26,7 @@ import { humanSize } from "../../base/human-size.ts";
 import { latin1 } from "../../base/latin1.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
+import { NODE_BYTES } from "../../state/mvcc/key-history.ts";
 import { decodeRangeEnd, type Mvcc } from "../../state/mvcc/mvcc.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { DeleteView, PutView, viewDelete, viewPut } from "../../wire/kv-requests.ts";
@@ -42,10 +45,16 @@ const HYSTERESIS = 0.05;
  * 64 MiB. In small containers, the reserve is capped at a quarter of the memory.
  */
 const RESERVED_BYTES: number = 64 << 20;
-/** The fraction of memory that old revisions may use above the warning watermark. */
-const HISTORY_MEMORY_RATIO = 0.025;
-/** The memory that one old revision uses. */
-const HISTORY_RECORD_BYTES = 20;
+/**
+ * History's share of the memory that is left for it. The rest is for the work of compaction, and
+ * for new keys, which cannot reuse the memory of compacted revisions.
+ */
+const HISTORY_SHARE = 0.5;
+/**
+ * The fraction of memory that history gets in any case, so that watches keep working. It is less
+ * than `HYSTERESIS`, so giving it up would not end the rejections.
+ */
+const MIN_HISTORY_RATIO = 0.025;
 /** The fraction of memory that leases without keys may use before lease grants are limited. */
 const EMPTY_LEASE_MEMORY_RATIO = 0.15;
 /** Heap held by a lease without keys, including its expiry timer on the leader. */
@@ -126,27 +135,39 @@ const sampledSlots = new Uint32Array(SAMPLE_KEYS);
 interface MemoryAdmissionDeps {
   readonly clock: Pick<Clock, "monotonicMs">;
   readonly log: Logger;
-  readonly mvcc: Pick<Mvcc, "index" | "indexBytes" | "spaceUsage" | "currentRevision">;
+  readonly mvcc: Pick<Mvcc, "index" | "indexBytes" | "historyMemoryBytes" | "currentRevision">;
+  /** Auto-maintenance is on unless the quota counts the file. */
+  readonly quota: { readonly countsFile: boolean };
+  /** See `Proposals.pendingBytes`. */
+  readonly pendingBytes: () => number;
   /** If undefined, memory is unlimited. */
   readonly memory: ProcessMemory | undefined;
 }
 
 export class MemoryAdmission {
-  /** True while new keys and leases are rejected. */
+  /** True above the warning watermark. */
+  isHigh = false;
+  /** True above the rejection watermark, where new keys and leases wait or are rejected. */
   isExhausted = false;
-  /** The maximum number of old revisions that auto-maintenance should keep. */
-  maxHistoryRecords: number = Number.POSITIVE_INFINITY;
+  /** The budget for `Mvcc.historyMemoryBytes`. */
+  maxHistoryBytes: number = Number.POSITIVE_INFINITY;
   /**
    * Once this many leases have no keys, each client may grant only a few more empty leases
    * (empty-lease-limit.ts).
    */
   maxEmptyLeases: number = Number.POSITIVE_INFINITY;
-  /** The number of old revisions at which all puts are rejected while memory is exhausted. */
-  #rejectAtRecords = 0;
+  /** The memory of history at which all puts are rejected while memory is exhausted. */
+  #rejectAtHistoryBytes = 0;
   readonly #deps: MemoryAdmissionDeps;
   readonly #putView = new PutView();
   readonly #deleteView = new DeleteView();
-  #isWarned = false;
+  /** True if the last measurement found exhaustion that a compaction or a lull may end. */
+  #mayRecover = false;
+  /** True from when memory is exhausted without that prospect, until it has recovered. */
+  #isRejecting = false;
+  /** The memory outside the key index, at the last reliable measurement or any lower one since. */
+  #otherBytes = Number.POSITIVE_INFINITY;
+  #usableBytes = Number.POSITIVE_INFINITY;
   /** Free memory at the last measurement. */
   #freeBytes = Number.POSITIVE_INFINITY;
   /** True if the previous measurement evicted client buffers. */
@@ -168,7 +189,7 @@ export class MemoryAdmission {
   measure(): MemoryUsage | undefined {
     const { memory, mvcc } = this.#deps;
     const usage = memory?.read();
-    const spareBytes = mvcc.index.freeSlotFraction * mvcc.indexBytes;
+    const spareBytes = mvcc.index.freeSlotBytes;
     return usage && { ...usage, usedBytes: Math.max(0, usage.usedBytes - spareBytes) };
   }
 
@@ -180,7 +201,7 @@ export class MemoryAdmission {
       REJECTION_WATERMARK * usableBytesOf(usage.limitBytes) - usage.usedBytes,
       REJECTION_WATERMARK * usage.heapLimitBytes - usage.heapUsedBytes,
     );
-    const pressure = this.isExhausted ? "exhausted" : this.#isWarned ? "high" : "normal";
+    const pressure = this.#isRejecting ? "exhausted" : this.isHigh ? "high" : "normal";
     return { limitBytes: usage.limitBytes, headroomBytes, pressure };
   }
 
@@ -188,21 +209,30 @@ export class MemoryAdmission {
   update(): void {
     const { clock, memory, mvcc } = this.#deps;
     const nowMs = clock.monotonicMs();
+    if (this.isReclaiming) {
+      // Writes wait until a measurement shows the effect of the compaction.
+      const dueMs = nowMs + MIN_MEASUREMENT_INTERVAL_MS;
+      this.#nextMeasurementMs = Math.min(this.#nextMeasurementMs, dueMs);
+    }
     // Only writes make the index grow.
     if (nowMs < this.#nextMeasurementMs && mvcc.currentRevision === this.#checkedRevision) return;
     this.#checkedRevision = mvcc.currentRevision;
-    const indexBytes = mvcc.indexBytes + mvcc.index.longKeyBytes;
+    const indexBytes = this.#indexBytes;
     // Index growth triggers an early measurement, unless new keys are already being rejected. In
     // that case, it comes from writes that other members admitted, and measuring would not help.
     const hasGrown =
       !this.isExhausted && indexBytes - this.#measuredIndexBytes >= REMEASURE_GROWTH_BYTES;
+    // Growth counts from the lowest size, because a compaction may have come in between.
+    if (!this.isExhausted)
+      this.#measuredIndexBytes = Math.min(this.#measuredIndexBytes, indexBytes);
     if (memory === undefined || (nowMs < this.#nextMeasurementMs && !hasGrown)) return;
     this.#measuredIndexBytes = indexBytes;
     let usage = this.measure()!;
     const usableBytes = usableBytesOf(usage.limitBytes);
     // With a small limit, uncollected garbage alone can exceed the hysteresis margin.
     const isSmallLimit = RESERVED_BYTES > HYSTERESIS * usableBytes;
-    if (this.#mayChangePressure(usage) && (isSmallLimit || this.#hasEvicted)) {
+    const isDecisive = this.#mayChangePressure(usage);
+    if (isDecisive && (isSmallLimit || this.#hasEvicted)) {
       // Measure right after the GC, because writes can recreate as much garbage within 100 ms.
       memory.collectGarbage();
       usage = this.measure()!;
@@ -220,7 +250,7 @@ export class MemoryAdmission {
     }
     this.#hasEvicted = false;
     const ratio = utilizationOf(usage);
-    this.#updateState(ratio, usage);
+    this.#updateState(usage, /* isReliable */ isDecisive);
     const untilRejectionMs =
       ((REJECTION_WATERMARK - ratio) * usableBytes) / PEAK_GROWTH_BYTES_PER_MS;
     const periodMs = this.isExhausted
@@ -236,62 +266,103 @@ export class MemoryAdmission {
   #mayChangePressure(usage: MemoryUsage): boolean {
     return (
       this.isExhausted ||
-      utilizationOf(usage) >= (this.#isWarned ? REJECTION_WATERMARK : WARNING_WATERMARK)
+      utilizationOf(usage) >= (this.isHigh ? REJECTION_WATERMARK : WARNING_WATERMARK)
     );
   }
 
-  #updateState(ratio: number, usage: MemoryUsage): void {
-    const { log } = this.#deps;
+  /** `isReliable` is false if `usage` may include a lot of garbage. */
+  #updateBudgets(usage: MemoryUsage, isReliable: boolean): void {
+    const { mvcc } = this.#deps;
+    const { index } = mvcc;
+    const indexBytes = this.#indexBytes;
+    const otherBytes = usage.usedBytes - indexBytes;
+    this.#otherBytes = isReliable ? otherBytes : Math.min(this.#otherBytes, otherBytes);
+    this.#usableBytes = usableBytesOf(usage.limitBytes);
+    // History reuses the nodes that compaction has freed.
+    const liveBytes = indexBytes - NODE_BYTES * index.history.nodeCount - index.deletedKeyBytes;
+    const leftBytes = WARNING_WATERMARK * this.#usableBytes - this.#otherBytes - liveBytes;
+    const minBytes = MIN_HISTORY_RATIO * usage.limitBytes;
+    this.maxHistoryBytes = Math.max(minBytes, this.isExhausted ? 0 : HISTORY_SHARE * leftBytes);
+    const leaseBytes = EMPTY_LEASE_MEMORY_RATIO * Math.min(this.#usableBytes, usage.heapLimitBytes);
+    this.maxEmptyLeases = Math.floor(leaseBytes / EMPTY_LEASE_BYTES);
+  }
+
+  #updateState(usage: MemoryUsage, isReliable: boolean): void {
+    const { log, mvcc, quota, pendingBytes } = this.#deps;
     const isAbove = (limit: number, wasAbove: boolean): boolean =>
-      ratio >= (wasAbove ? limit - HYSTERESIS : limit);
+      utilizationOf(usage) >= (wasAbove ? limit - HYSTERESIS : limit);
     const fields = {
       used: humanSize(usage.usedBytes),
       limit: humanSize(usage.limitBytes),
       "heap-used": humanSize(usage.heapUsedBytes),
       "heap-limit": humanSize(usage.heapLimitBytes),
     };
-    const wasWarned = this.#isWarned;
-    this.#isWarned = isAbove(WARNING_WATERMARK, wasWarned);
-    if (this.#isWarned && !wasWarned) log.warn("memory is nearly full", fields);
-    const allowedRecords = Math.floor(
-      (HISTORY_MEMORY_RATIO * usage.limitBytes) / HISTORY_RECORD_BYTES,
-    );
-    this.maxHistoryRecords = this.#isWarned ? allowedRecords : Number.POSITIVE_INFINITY;
-    const leaseBytes =
-      EMPTY_LEASE_MEMORY_RATIO * Math.min(usableBytesOf(usage.limitBytes), usage.heapLimitBytes);
-    this.maxEmptyLeases = Math.floor(leaseBytes / EMPTY_LEASE_BYTES);
-    const wasExhausted = this.isExhausted;
-    this.isExhausted = isAbove(REJECTION_WATERMARK, wasExhausted);
-    if (this.isExhausted && !wasExhausted) {
-      // Let the history grow by another `allowedRecords` before updates are rejected too.
-      this.#rejectAtRecords = Math.max(this.#historyRecords, allowedRecords) + allowedRecords;
+    const wasHigh = this.isHigh;
+    this.isHigh = isAbove(WARNING_WATERMARK, wasHigh);
+    if (this.isHigh && !wasHigh) log.warn("memory is nearly full", fields);
+    const wasRejecting = this.#isRejecting;
+    this.isExhausted = isAbove(REJECTION_WATERMARK, wasRejecting);
+    this.#updateBudgets(usage, isReliable);
+    const { historyMemoryBytes } = mvcc;
+    this.#mayRecover =
+      this.isExhausted &&
+      !quota.countsFile &&
+      historyMemoryBytes + pendingBytes() > this.maxHistoryBytes;
+    this.#isRejecting = this.isExhausted && (wasRejecting || !this.#mayRecover);
+    if (!wasRejecting) {
+      // Let history grow by its budget before updates are rejected too.
+      this.#rejectAtHistoryBytes =
+        Math.max(historyMemoryBytes, this.maxHistoryBytes) + this.maxHistoryBytes;
+    }
+    if (this.#isRejecting && !wasRejecting) {
       log.warn("memory is full: new keys and leases are rejected", fields);
-    } else if (wasExhausted && !this.isExhausted) {
+    } else if (wasRejecting && !this.#isRejecting) {
       log.info("memory has recovered: new keys and leases are accepted", fields);
     }
   }
 
-  get #historyRecords(): number {
-    return this.#deps.mvcc.spaceUsage.historyRecords;
+  /** The memory of the key index, without the slots that new keys can reuse. */
+  get #indexBytes(): number {
+    const { indexBytes, index } = this.#deps.mvcc;
+    return indexBytes + index.longKeyBytes - index.freeSlotBytes;
   }
 
-  /** True if puts will soon be rejected unless compaction is prioritized. */
+  /** Reports whether background work can use `bytes` for a while without risking an OOM kill. */
+  canSpare(bytes: number): boolean {
+    const { memory } = this.#deps;
+    return memory === undefined || this.#otherBytes + this.#indexBytes + bytes <= this.#usableBytes;
+  }
+
+  /** True if memory is exhausted, and compaction could free some. */
   get needsCompaction(): boolean {
-    return this.isExhausted && this.#historyRecords > this.maxHistoryRecords;
+    return this.isExhausted && this.#deps.mvcc.historyMemoryBytes > this.maxHistoryBytes;
+  }
+
+  /** True if the exhaustion may end without an operator's help, so that writes should wait. */
+  get isReclaiming(): boolean {
+    const { quota, mvcc } = this.#deps;
+    if (!this.isExhausted || quota.countsFile) return false;
+    const freedBytes = Math.max(0, this.#measuredIndexBytes - this.#indexBytes);
+    return this.#mayRecover || mvcc.historyMemoryBytes + freedBytes > this.maxHistoryBytes;
   }
 
   /**
-   * Returns the error to reject a request with, or null if there is none. `field` is the request's
+   * Returns an error if a request deletes more keys than memory allows. `field` is the request's
    * field number in InternalRaftRequest, which identifies its type.
    */
-  checkProposal(field: number, bytes: Uint8Array, start: number, end: number): RpcError | null {
+  checkDeletion(field: number, bytes: Uint8Array, start: number, end: number): RpcError | null {
     // A huge deletion would OOM-kill every member that applies it, and would do so again on each
     // replay. Such deletions are rare in transactions, so transactions are checked only when memory
     // is nearly full.
     const isDeletion = field === RequestField.DeleteRange;
-    if (isDeletion || (this.#isWarned && field === RequestField.Txn)) {
-      if (this.#deletesTooMuch(isDeletion, bytes, start, end)) return deletionTooLarge;
-    }
+    const isChecked = isDeletion || (this.isHigh && field === RequestField.Txn);
+    return isChecked && this.#deletesTooMuch(isDeletion, bytes, start, end)
+      ? deletionTooLarge
+      : null;
+  }
+
+  /** Returns an error if memory is exhausted, and the request would take more of it. */
+  checkGrowth(field: number, bytes: Uint8Array, start: number, end: number): RpcError | null {
     if (!this.isExhausted) return null;
     if (field === RequestField.LeaseGrant) return memoryExhausted;
     if (field === RequestField.Put) return this.#checkPut(bytes, start, end);
@@ -336,8 +407,9 @@ export class MemoryAdmission {
   #checkPut(bytes: Uint8Array, start: number, end: number): RpcError | null {
     const put = this.#putView;
     viewPut(bytes, start, end, put);
-    if (this.#deps.mvcc.index.find(bytes, put.keyStart, put.keyEnd) < 0) return memoryExhausted;
-    return this.#historyRecords >= this.#rejectAtRecords ? historyTooLong : null;
+    const { mvcc } = this.#deps;
+    if (mvcc.index.find(bytes, put.keyStart, put.keyEnd) < 0) return memoryExhausted;
+    return mvcc.historyMemoryBytes >= this.#rejectAtHistoryBytes ? historyTooLong : null;
   }
 }
 

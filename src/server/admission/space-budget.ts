@@ -6,19 +6,29 @@
 //            size in pages, and a member that catches up needs space for a second database.
 //   file     what keeps the pages in use below the quota. It applies only while some member
 //            compares its quota with its file, as etcd does.
-//   memory   the old revisions that the key index can hold
+//   memory   what the key index can hold (memory-admission.ts)
 //
 // Auto-maintenance compacts before history reaches its budget (maintenance/policy.ts). If it falls
-// behind, writes are delayed (write-queue.ts). They never fail for lack of space.
+// behind, writes are delayed (write-queue.ts).
+//
+// One member's disk must not hold up the others. It can make that member compact, down to half a
+// WAL segment of history. Anything more, such as delaying or rejecting writes, depends on the disks
+// of the best quorum. A member whose disk is full while that quorum has space exits, as in etcd.
 
 import type { Disk } from "../../io/io.ts";
 import { GUARANTEED_QUOTA_RATIO } from "../../state/accounting/quota.ts";
+import { requestCostBytes } from "../../state/apply.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
+import { DEFAULT_PAGE_SIZE } from "../../storage/bolt/page.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { SEGMENT_BYTES } from "../../storage/wal/segment.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
-import type { MemberOptions } from "../options.ts";
+import { Errors } from "../../wire/errors.ts";
+import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
+import { Code, RpcError } from "../../wire/status.ts";
+import { type MemberOptions, requestTimeoutMs } from "../options.ts";
+import type { Proposals } from "../replication/proposals.ts";
 import type { MemoryAdmission } from "./memory-admission.ts";
 
 /** The share of the quota that history gets in any case, so that paged lists keep working. */
@@ -30,6 +40,36 @@ const MIN_HISTORY_RATIO = 0.05;
 const PEAK_WAL_SEGMENTS = 7;
 /** `tryExtend` raises the budgets to this multiple of the current history. */
 const EXTENSION_FACTOR = 1.25;
+/** History never gets more of the disk space that is left, so that writes continue meanwhile. */
+const MAX_DISK_SHARE = 0.75;
+/**
+ * A record can take this multiple of its size in pages.
+ * @fixed It follows from bbolt's page layout.
+ */
+const PAGE_FACTOR = 2;
+/**
+ * The bounds of the space that puts must leave in the database, for the pages that deletes and
+ * compactions rewrite. Within them, it is a page for each record of history.
+ */
+const MIN_COMMIT_RESERVE_BYTES = 64 << 10;
+const MAX_COMMIT_RESERVE_BYTES = 4 << 20;
+/** The fraction of a segment that puts must leave in the WAL, for about 10,000 deletes. */
+const LOG_RESERVE_RATIO = 1 / 64;
+/** How long a write may wait for space. etcdctl times out after five seconds. */
+export const MAX_SPACE_WAIT_MS = 3000;
+
+export const diskFull: RpcError = new RpcError(
+  Code.ResourceExhausted,
+  "etcdserver: no space left on device: free up disk space, or delete keys",
+);
+
+/** Why a write cannot be proposed now. It fails with `error` once it has waited `maxWaitMs`. */
+export interface Shortage {
+  readonly error: RpcError;
+  readonly maxWaitMs: number;
+}
+
+const DISK_SHORTAGE: Shortage = { error: diskFull, maxWaitMs: MAX_SPACE_WAIT_MS };
 
 export interface HistoryBudget {
   readonly kind: "quota" | "disk" | "file" | "memory";
@@ -37,34 +77,55 @@ export interface HistoryBudget {
   readonly maxBytes: number;
 }
 
-/**
- * Whether live data is filling the disk with pages that etcd's quota would have rejected. Operators
- * size their disks by the quota, so at "full" the member rejects writes instead of exiting.
- */
-export type Overflow = "none" | "nearly full" | "full";
+/** What a disk, or the disks of a quorum, can take. */
+interface DiskCapacity {
+  /** The budget for history. It is positive. */
+  readonly historyBytes: number;
+  /** The size of the writes that still fit. It can be negative. */
+  readonly headroomBytes: number;
+}
+
+const UNLIMITED: DiskCapacity = { historyBytes: Infinity, headroomBytes: Infinity };
+
+/** What the peers have reported about their space. Implemented by cluster/peer-status.ts. */
+export interface PeerSpace {
+  readonly anyPeerCountsFile: boolean;
+  bestQuorumValue(own: number, readValue: (report: MemberReport) => number): number;
+}
 
 interface SpaceBudgetDeps {
-  readonly options: Pick<MemberOptions, "autoCompaction" | "walSegmentBytes">;
-  readonly state: Pick<State, "mvcc" | "quota">;
+  readonly options: Pick<MemberOptions, "electionMs" | "walSegmentBytes">;
+  readonly state: Pick<State, "compaction" | "mvcc" | "quota">;
   readonly backend: Backend;
-  readonly wal: Pick<Wal, "segments">;
+  readonly wal: Pick<Wal, "segments" | "reservedBytes">;
   readonly disk: Pick<Disk, "freeBytes">;
   readonly dataDir: Pick<DataDir, "snapDirectory" | "walDirectory">;
-  readonly memory: Pick<MemoryAdmission, "maxHistoryRecords" | "isExhausted">;
-  readonly anyPeerCountsFile: () => boolean;
+  readonly memory: Pick<
+    MemoryAdmission,
+    "maxHistoryBytes" | "isHigh" | "isReclaiming" | "checkGrowth"
+  >;
+  readonly proposals: Pick<Proposals, "pendingBytes">;
+  readonly peerStatus: PeerSpace;
 }
 
 export class SpaceBudget {
-  overflow: Overflow = "none";
   /**
    * True if the file's free pages do harm: etcd counts them, or the disk has no space for the WAL
    * and a second database. A snapshot includes them, and peers tend to have disks of the same size.
    */
   mustShrink = false;
+  /** False if the disk is so full that the commit of a compaction could make the member exit. */
+  canCompact = true;
   readonly #deps: SpaceBudgetDeps;
   readonly #segmentBytes: number;
   /** The disk space that live data and the WAL leave. */
   #usableDiskBytes = Number.POSITIVE_INFINITY;
+  #ownDisk = UNLIMITED;
+  #quorumDisk = UNLIMITED;
+  /** The reserve for commits, when the disk last had space for all of it. */
+  #keptReserveBytes = Number.POSITIVE_INFINITY;
+  /** `Backend.writtenBytes` at the last measurement. */
+  #measuredAtBytes = 0;
   #fileBudgetBytes = Number.POSITIVE_INFINITY;
   #extension: { readonly compactRevision: number; readonly bytes: number } | undefined;
 
@@ -73,43 +134,115 @@ export class SpaceBudget {
     this.#segmentBytes = deps.options.walSegmentBytes ?? SEGMENT_BYTES;
   }
 
-  /** Updates everything that depends on pages or on the disk. It makes two system calls. */
+  /** Updates everything that depends on pages or on the disk. It makes four system calls. */
   measure(): void {
-    const { state, backend, wal, disk, dataDir, anyPeerCountsFile } = this.#deps;
+    const { state, backend, wal, disk, dataDir, peerStatus } = this.#deps;
     const { historyBytes } = state.mvcc.spaceUsage;
     const { quotaBytes, countsFile } = state.quota;
     const segmentBytes = this.#segmentBytes;
-    const freeBytes = disk.freeBytes(dataDir.snapDirectory);
-    const hasSeparateWal =
-      Math.abs(disk.freeBytes(dataDir.walDirectory) - freeBytes) > segmentBytes;
+    const freeBytes = disk.freeBytes(dataDir.snapDirectory, /* usesRootReserve */ true);
+    const walFreeBytes = disk.freeBytes(dataDir.walDirectory, /* usesRootReserve */ true);
+    const hasSeparateWal = Math.abs(walFreeBytes - freeBytes) > segmentBytes;
     const missingSegments = hasSeparateWal ? 0 : PEAK_WAL_SEGMENTS - wal.segments.length;
     const reservedBytes = Math.max(1, missingSegments) * segmentBytes;
     // History that fills its pages poorly inflates this value, which tightens the budgets.
     const nonHistoryBytes = backend.sizeInUseBytes + backend.uncommittedBytes - historyBytes;
-    const availableBytes = backend.sizeBytes + freeBytes - nonHistoryBytes;
-    this.#usableDiskBytes = availableBytes - backend.pinnedBytes - reservedBytes;
+    const maxFileBytes = backend.allocatedBytes + freeBytes - backend.pinnedBytes;
+    this.#usableDiskBytes = maxFileBytes - nonHistoryBytes - reservedBytes;
+    this.#measureCapacity(maxFileBytes, wal.reservedBytes + walFreeBytes);
 
-    const isFileCounted = countsFile || anyPeerCountsFile();
+    const isFileCounted = countsFile || peerStatus.anyPeerCountsFile;
     this.#fileBudgetBytes = isFileCounted
       ? this.#withMinimum(GUARANTEED_QUOTA_RATIO * quotaBytes - nonHistoryBytes)
       : Number.POSITIVE_INFINITY;
     this.mustShrink =
       freeBytes < reservedBytes + backend.sizeBytes ||
       (isFileCounted && backend.sizeBytes > quotaBytes);
+  }
 
-    if (nonHistoryBytes > quotaBytes && availableBytes < 2 * segmentBytes) this.overflow = "full";
-    else if (
-      nonHistoryBytes > GUARANTEED_QUOTA_RATIO * quotaBytes &&
-      availableBytes < 4 * segmentBytes
-    ) {
-      this.overflow = "nearly full";
-    } else this.overflow = "none";
+  /** The arguments are how large the pages in use can get, and how much the WAL can still take. */
+  #measureCapacity(maxFileBytes: number, logBytes: number): void {
+    const { state, backend, peerStatus } = this.#deps;
+    const { historyBytes, historyRecords } = state.mvcc.spaceUsage;
+    const { sizeInUseBytes, uncommittedBytes } = backend;
+    const commitBytes =
+      MIN_COMMIT_RESERVE_BYTES +
+      Math.min(MAX_COMMIT_RESERVE_BYTES, sizeInUseBytes, DEFAULT_PAGE_SIZE * historyRecords);
+    const spareBytes = maxFileBytes - sizeInUseBytes;
+    if (spareBytes >= commitBytes) this.#keptReserveBytes = commitBytes;
+    // Deletes raise the reserve after puts have stopped, and must still lead to a compaction.
+    this.canCompact = spareBytes >= Math.min(commitBytes, this.#keptReserveBytes) / 2;
+    const recordBytes = (spareBytes - commitBytes) / PAGE_FACTOR - uncommittedBytes;
+    const own = {
+      historyBytes: Math.max(
+        1,
+        Math.min(this.#diskBudgetBytes, MAX_DISK_SHARE * (historyBytes + recordBytes)),
+      ),
+      headroomBytes: Math.min(recordBytes, logBytes - LOG_RESERVE_RATIO * this.#segmentBytes),
+    };
+    this.#ownDisk = own;
+    this.#measuredAtBytes = backend.writtenBytes;
+    this.#quorumDisk = {
+      historyBytes: peerStatus.bestQuorumValue(
+        own.historyBytes,
+        (peer) => peer.diskBudgetBytes || Infinity,
+      ),
+      headroomBytes: peerStatus.bestQuorumValue(own.headroomBytes, (peer) =>
+        peer.diskFull ? 0 : Infinity,
+      ),
+    };
+  }
+
+  report(): Pick<MemberReport, "diskBudgetBytes" | "diskFull"> {
+    const { historyBytes, headroomBytes } = this.#ownDisk;
+    return {
+      diskBudgetBytes: Number.isFinite(historyBytes) ? Math.ceil(historyBytes) : 0,
+      diskFull: headroomBytes <= 0,
+    };
+  }
+
+  /** True if writes may be waiting for a compaction, or for the next measurement. */
+  get isShort(): boolean {
+    return this.pressure >= 1 || this.#quorumDisk.headroomBytes < MAX_COMMIT_RESERVE_BYTES;
   }
 
   /**
-   * Extends the quota and disk budgets beyond the current history, until the next compaction. A
-   * mass delete turns live data into history without needing much space, and compacting it would
-   * make a mistake irreversible. Returns false if the budgets have been extended already.
+   * Returns why memory or the disks cannot take a request now, or undefined if they can. `field` is
+   * its field in InternalRaftRequest, and `entryBytes` the size of its log entry.
+   */
+  shortageFor(
+    field: number,
+    bytes: Uint8Array,
+    start: number,
+    end: number,
+    entryBytes: number,
+  ): Shortage | undefined {
+    const { state, backend, memory, proposals, options } = this.#deps;
+    const error = memory.checkGrowth(field, bytes, start, end);
+    if (error !== null && !memory.isReclaiming) return { error, maxWaitMs: 0 };
+    if (error !== null && !this.#needsNewRevision)
+      return { error: Errors.Timeout, maxWaitMs: requestTimeoutMs(options) };
+    const admittedBytes = backend.writtenBytes - this.#measuredAtBytes + proposals.pendingBytes;
+    const fits =
+      state.quota.countsFile || admittedBytes + entryBytes <= this.#quorumDisk.headroomBytes;
+    return fits || requestCostBytes(field, bytes, start, end) === 0 ? undefined : DISK_SHORTAGE;
+  }
+
+  /**
+   * True if only another write lets compaction continue, because it cannot remove the keys that the
+   * current revision has deleted.
+   */
+  get #needsNewRevision(): boolean {
+    const { state, proposals } = this.#deps;
+    const { compactRevision, currentRevision } = state.mvcc;
+    const isIdle = state.compaction.current === undefined && proposals.pendingBytes === 0;
+    return isIdle && compactRevision === currentRevision;
+  }
+
+  /**
+   * Extends the budgets beyond the current history, until the next compaction. A mass delete turns
+   * live data into history without needing much space, and compacting it would make a mistake
+   * irreversible. Returns false if the budgets have been extended already.
    */
   tryExtend(): boolean {
     if (this.#extendedBytes > 0) return false;
@@ -121,7 +254,7 @@ export class SpaceBudget {
   get tightest(): HistoryBudget {
     const budgets: HistoryBudget[] = [
       { kind: "quota", maxBytes: this.#quotaBudgetBytes },
-      { kind: "disk", maxBytes: this.#diskBudgetBytes },
+      { kind: "disk", maxBytes: Math.min(this.#diskBudgetBytes, this.#quorumBudgetBytes) },
       { kind: "file", maxBytes: this.#fileBudgetBytes },
       { kind: "memory", maxBytes: this.#memoryBudgetBytes },
     ];
@@ -129,20 +262,25 @@ export class SpaceBudget {
   }
 
   /**
-   * History as a multiple of its tightest budget, or 0 if auto-maintenance will not reduce it. The
-   * memory budget is left out, because memory has its own admission control.
+   * History as a multiple of its tightest budget, or 0 if auto-maintenance will not reduce it. It
+   * includes the writes that are not applied yet, because each can turn as much into history.
    */
   get pressure(): number {
-    const { mvcc, quota } = this.#deps.state;
-    if (quota.countsFile) return 0;
-    const maxBytes = Math.min(this.#quotaBudgetBytes, this.#diskBudgetBytes, this.#fileBudgetBytes);
-    return mvcc.spaceUsage.historyBytes / maxBytes;
+    const { state, proposals } = this.#deps;
+    if (state.quota.countsFile) return 0;
+    const maxBytes = Math.min(
+      this.#quotaBudgetBytes,
+      this.#quorumBudgetBytes,
+      this.#fileBudgetBytes,
+      this.#memoryBudgetBytes,
+    );
+    return (state.mvcc.spaceUsage.historyBytes + proposals.pendingBytes) / maxBytes;
   }
 
   /** The live data below which this member does not need a NOSPACE alarm; 0 if it always does. */
   get disarmBelowBytes(): number {
     const { countsFile, quotaBytes } = this.#deps.state.quota;
-    if (countsFile || this.overflow === "full") return 0;
+    if (countsFile) return 0;
     return Math.min(Math.ceil(GUARANTEED_QUOTA_RATIO * quotaBytes), Number.MAX_SAFE_INTEGER);
   }
 
@@ -153,10 +291,16 @@ export class SpaceBudget {
   }
 
   get #diskBudgetBytes(): number {
-    const usableBytes = this.#usableDiskBytes;
-    const extendedBytes = Math.min(this.#extendedBytes, (3 * usableBytes) / 4);
     // Discarding less than half a segment would not save a disk that something else is filling.
-    return Math.max(this.#segmentBytes / 2, usableBytes / 4, extendedBytes);
+    return Math.max(this.#segmentBytes / 2, this.#usableDiskBytes / 4, this.#extendedDiskBytes);
+  }
+
+  get #quorumBudgetBytes(): number {
+    return Math.max(this.#quorumDisk.historyBytes, this.#extendedDiskBytes);
+  }
+
+  get #extendedDiskBytes(): number {
+    return Math.min(this.#extendedBytes, MAX_DISK_SHARE * this.#usableDiskBytes);
   }
 
   get #extendedBytes(): number {
@@ -164,13 +308,13 @@ export class SpaceBudget {
     return this.#extension?.compactRevision === compactRevision ? this.#extension.bytes : 0;
   }
 
+  /** Converts memory to the size of records, at the ratio that the current history has. */
   get #memoryBudgetBytes(): number {
-    const { state, memory, options } = this.#deps;
-    const { historyBytes, historyRecords } = state.mvcc.spaceUsage;
-    // Memory that is merely high is no reason to override the operator's retention.
-    const isRetained = options.autoCompaction !== undefined && !memory.isExhausted;
-    if (isRetained || historyRecords === 0) return Number.POSITIVE_INFINITY;
-    return (historyBytes * memory.maxHistoryRecords) / historyRecords;
+    const { state, memory } = this.#deps;
+    const { historyMemoryBytes, spaceUsage } = state.mvcc;
+    if (spaceUsage.historyBytes === 0) return Number.POSITIVE_INFINITY;
+    const maxBytes = (spaceUsage.historyBytes * memory.maxHistoryBytes) / historyMemoryBytes;
+    return Math.max(maxBytes, memory.isHigh ? 0 : this.#extendedBytes);
   }
 
   #withMinimum(historyBytes: number): number {

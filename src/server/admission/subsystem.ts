@@ -18,7 +18,7 @@ import { MemoryAdmission, type ProcessMemory } from "./memory-admission.ts";
 import { PrefixQuotas } from "./prefix-quotas.ts";
 import { RateLimiter } from "./rate-limiter.ts";
 import { SpaceAlarm } from "./space-alarm.ts";
-import { SpaceBudget } from "./space-budget.ts";
+import { type PeerSpace, SpaceBudget } from "./space-budget.ts";
 import { Throttles } from "./throttles.ts";
 import { WriteQueue } from "./write-queue.ts";
 
@@ -33,7 +33,10 @@ export interface AdmissionSubsystem {
   readonly prefixQuotas: PrefixQuotas;
   readonly rateLimiter: RateLimiter;
   readonly throttles: Throttles;
-  report(): Pick<MemberReport, "throttles" | "writeSlowdownPercent">;
+  report(): Pick<
+    MemberReport,
+    "throttles" | "writeSlowdownPercent" | "diskBudgetBytes" | "diskFull"
+  >;
 }
 
 interface AdmissionSubsystemDeps {
@@ -44,7 +47,7 @@ interface AdmissionSubsystemDeps {
   readonly clients: ClientTable;
   readonly watchScheduler: WatchScheduler;
   readonly processMemory: ProcessMemory | undefined;
-  readonly anyPeerCountsFile: () => boolean;
+  readonly peerStatus: PeerSpace;
   readonly compactionDebtBytes: () => number;
 }
 
@@ -59,8 +62,13 @@ export function createAdmission(
   // be created before the chain exists.
   const writer: InternalWriter = { writeInternal: (...write) => chain.writeInternal(...write) };
 
-  const memory = new MemoryAdmission({ ...core, memory: deps.processMemory });
-  const budget = new SpaceBudget({ ...core, memory, anyPeerCountsFile: deps.anyPeerCountsFile });
+  const memory = new MemoryAdmission({
+    ...core,
+    memory: deps.processMemory,
+    quota: state.quota,
+    pendingBytes: () => proposals.pendingBytes,
+  });
+  const budget = new SpaceBudget({ ...core, memory, proposals, peerStatus: deps.peerStatus });
   const spaceAlarm = new SpaceAlarm({ ...core, admission: writer, budget });
   const flowControl = new FlowControl({
     ...core,
@@ -100,6 +108,7 @@ export function createAdmission(
     controlKeys: new ControlKeys(state),
     emptyLeases: new EmptyLeaseLimit({ auth, memory, leases: state.leases }),
     memory,
+    budget,
   });
   return {
     chain,
@@ -112,6 +121,7 @@ export function createAdmission(
     rateLimiter,
     throttles,
     report: () => ({
+      ...budget.report(),
       throttles: throttles.active,
       writeSlowdownPercent: Math.round(100 * flowControl.slowdown),
     }),

@@ -1,5 +1,7 @@
-// Holds the writes that must not be proposed yet, for one of three reasons:
+// Holds the writes that must not be proposed yet, for one of four reasons:
 //
+//   shortage       Memory or the disks cannot take the write now (`SpaceBudget.shortageFor`). It
+//                  waits for a compaction, and fails if the shortage lasts.
 //   no space       History has outgrown its budget (space-budget.ts), because compaction is behind.
 //                  The delay grows with the excess, up to `MAX_SPACE_WAIT_MS` at twice the budget.
 //   flow control   A member is falling behind (flow-control.ts), so writes beyond a minimum rate
@@ -27,14 +29,12 @@ import type { Caller } from "../../wire/rpc.ts";
 import type { Proposals, Waiter } from "../replication/proposals.ts";
 import type { BulkWindow } from "./bulk-window.ts";
 import type { FlowControl } from "./flow-control.ts";
-import type { SpaceBudget } from "./space-budget.ts";
+import { MAX_SPACE_WAIT_MS, type SpaceBudget } from "./space-budget.ts";
 
 /** Maximum length of the queue. Further writes that need space are rejected immediately. */
 const MAX_WAITING_WRITES = 5000;
 /** How often to check the waiting writes. A compaction frees some space with each commit. */
 const RETRY_MS = 5;
-/** How long a write may wait for space. etcdctl times out after five seconds. */
-const MAX_SPACE_WAIT_MS = 3000;
 /** How long flow control may delay a write. It leaves most of a client's timeout for the rest. */
 const MAX_FLOW_WAIT_MS = 1000;
 /** The capacity of a token bucket, as time at its rate. It covers a long event-loop iteration. */
@@ -57,7 +57,7 @@ interface WriteQueueDeps {
   readonly clock: Clock;
   readonly tasks: TaskScope;
   readonly proposals: Pick<Proposals, "propose">;
-  readonly budget: Pick<SpaceBudget, "pressure">;
+  readonly budget: Pick<SpaceBudget, "pressure" | "shortageFor">;
   readonly bulkWindow: Pick<BulkWindow, "isBulk" | "isOpen">;
   readonly flowControl: Pick<FlowControl, "slowdown" | "minBytesPerMs">;
   /** Flow control does not add writes to a queue of this size. */
@@ -183,7 +183,7 @@ export class WriteQueue {
 
   /** Proposes a lane's first write. Returns false if it keeps waiting or there is none. */
   #releaseFirst(lane: Lane): boolean {
-    const { clock, proposals } = this.#deps;
+    const { clock, proposals, budget } = this.#deps;
     const first = lane.writes[0];
     if (first === undefined) return false;
     if (first.call?.isCanceled === true) {
@@ -192,11 +192,17 @@ export class WriteQueue {
     }
     const nowMs = clock.monotonicMs();
     const waitedMs = nowMs - first.arrivedAtMs;
+    const { field, request, entryBytes, waiter, authInfo, call, arrivedAtMs } = first;
+    const shortage = budget.shortageFor(field, request, 0, request.length, entryBytes);
+    if (shortage !== undefined) {
+      if (waitedMs < shortage.maxWaitMs) return false;
+      this.#takeFirst(lane).waiter.fail(shortage.error);
+      return true;
+    }
     if (waitedMs < this.#spaceDelayMs) return false;
-    if (!this.#tryPass(lane, first.entryBytes, waitedMs) && waitedMs < MAX_FLOW_WAIT_MS)
-      return false;
+    if (!this.#tryPass(lane, entryBytes, waitedMs) && waitedMs < MAX_FLOW_WAIT_MS) return false;
     this.waitedSeconds.add(waitedMs / 1000);
-    const { field, request, waiter, authInfo, call, arrivedAtMs } = this.#takeFirst(lane);
+    this.#takeFirst(lane);
     proposals.propose(field, request, 0, request.length, waiter, authInfo, call, arrivedAtMs);
     return true;
   }

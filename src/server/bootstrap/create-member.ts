@@ -227,7 +227,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     clients: usage.clients,
     watchScheduler,
     processMemory: deps.memory,
-    anyPeerCountsFile: () => peerStatus.anyPeerCountsFile,
+    peerStatus,
     compactionDebtBytes: () => maintenance.compactor.measureDebt(),
   });
   const leases = createLeases(core, { replication, writer, auth });

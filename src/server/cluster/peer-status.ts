@@ -102,6 +102,23 @@ export class PeerStatus {
   }
 
   /**
+   * Returns the highest value that a quorum of connected voters reaches, by their latest reports.
+   * `own` is this member's value. A peer without a report counts as Infinity, and the result is
+   * also Infinity if no quorum is connected.
+   */
+  bestQuorumValue(own: number, readValue: (report: MemberReport) => number): number {
+    const { members, memberId, network } = this.#deps;
+    const voters = members.all().filter(({ isLearner }) => !isLearner);
+    const values = voters.flatMap(({ id }) => {
+      if (id === memberId) return own;
+      if (network.activeSinceMs(id) === undefined) return [];
+      const report = this.#lastContacts.get(id)?.report;
+      return report === undefined ? Infinity : readValue(report);
+    });
+    return values.sort((left, right) => right - left)[voters.length >> 1] ?? Infinity;
+  }
+
+  /**
    * The highest applied index that a peer has reported recently. Older reports are ignored, because
    * they may describe another history of the cluster, such as the one before a restore.
    */

@@ -39,7 +39,7 @@ import type {
   Waits,
 } from "../../wire/generated/messages/quorate.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
-import { displayName } from "../../wire/health-report.ts";
+import { displayName, LIVE_DATA_SCOPE } from "../../wire/health-report.ts";
 import type { RpcError } from "../../wire/status.ts";
 import type { AdmissionSubsystem } from "../admission/subsystem.ts";
 import type { Lockouts } from "../auth/lockouts.ts";
@@ -322,6 +322,7 @@ export class Health {
       ...integrity.report(),
       ...snapshots.report(),
       ...maintenance.report(),
+      historyAgeMs: this.#historyAgeMs(),
       ...this.#history(),
     };
   }
@@ -523,12 +524,7 @@ export class Health {
       const { path: scope, usedBytes: used, totalBytes: limit, ageMs = 0 } = disk;
       // Only the data directory's file system has a time series.
       const growthPerMs = at === 0 ? timeSeries.trend("disk_used_bytes") : 0;
-      const resource = evaluateResource({ kind: "disk", scope, used, limit, growthPerMs, ageMs });
-      const { overflow } = this.#deps.admission.budget;
-      if (at === 0 && overflow !== "none" && resource.severity !== "CRITICAL") {
-        resource.severity = overflow === "full" ? "CRITICAL" : "WARNING";
-      }
-      resources.push(resource);
+      resources.push(evaluateResource({ kind: "disk", scope, used, limit, growthPerMs, ageMs }));
       const { inodes } = disk;
       if (
         inodes !== undefined &&
@@ -550,6 +546,13 @@ export class Health {
     return resources;
   }
 
+  #historyAgeMs(): number {
+    const { usage, state } = this.#deps;
+    const now = usage.currentSizes();
+    const sinceMs = usage.timeSeries.endOfRevisionMs(state.mvcc.compactRevision, now);
+    return sinceMs === undefined ? 0 : Math.max(1, Math.round(now.atMs - sinceMs));
+  }
+
   #backendQuota(): Resource {
     const { usage, state } = this.#deps;
     const now = usage.currentSizes();
@@ -560,6 +563,7 @@ export class Health {
       : usage.timeSeries.inUseBytesPerMs(now);
     return evaluateResource({
       kind: "backend-quota",
+      scope: state.quota.countsFile ? "" : LIVE_DATA_SCOPE,
       used: state.quota.usedBytes,
       limit: state.quota.quotaBytes,
       growthPerMs,

@@ -14,6 +14,7 @@
 import { shortDurationText } from "../../base/duration-text.ts";
 import { countOf, listOf, numberText, percentOf } from "../../base/english.ts";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
+import { humanSize } from "../../base/human-size.ts";
 import { pushAll } from "../../base/lists.ts";
 import { printable, shellWord } from "../../base/printable.ts";
 import type { PeerErrorKind } from "../../io/peer-error.ts";
@@ -30,7 +31,9 @@ import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import {
   connectedGroup,
   displayName,
+  historyAgeText,
   isWorking,
+  LIVE_DATA_SCOPE,
   type MemberState,
   memberNameById,
   resourceName,
@@ -69,6 +72,7 @@ import {
   serviceChecks,
 } from "./observation.ts";
 import { explainSymptoms } from "./root-causes.ts";
+import { hasRetention } from "./settings.ts";
 import { findSymptoms } from "./symptoms.ts";
 import { isLongWait } from "./wait-monitor.ts";
 
@@ -510,19 +514,7 @@ function noSpaceProblems({ members, alarms, space }: Cluster): KnownProblem[] {
   if (space === undefined) return [{ ...problem, fixes: ["etcdctl reclaim"] }];
   const { liveBytes, quotaBytes, largestPrefixes, reclaimsAutomatically } = space;
   const live = `Live data takes ${usageText({ used: liveBytes, limit: quotaBytes, unit: "bytes" })}`;
-  const withFullDisk = members.filter(
-    ({ id, report }) =>
-      alarms.some(({ memberID }) => memberID === id) &&
-      report?.resources.find(({ kind }) => kind === "disk")?.severity === "CRITICAL",
-  );
   if (liveBytes < GUARANTEED_QUOTA_RATIO * quotaBytes) {
-    if (reclaimsAutomatically && withFullDisk.length > 0) {
-      problem.details.push(
-        `${live}, but its file is larger than the quota, and is about to fill the disk of ${namesOf(withFullDisk)}.`,
-        "Free some disk space there, or delete keys. The alarm then clears by itself.",
-      );
-      return [problem];
-    }
     problem.details.push(`${live}, so compaction and defragmentation can free enough space.`);
     problem.fixes.push("etcdctl reclaim");
     return [problem];
@@ -531,20 +523,37 @@ function noSpaceProblems({ members, alarms, space }: Cluster): KnownProblem[] {
   if (largestPrefixes !== "") {
     problem.details.push(`The largest prefixes are ${printable(largestPrefixes)}.`);
   }
+  const excess = humanSize(liveBytes - GUARANTEED_QUOTA_RATIO * quotaBytes);
   problem.details.push(
-    'Stop the growth with "etcdctl throttle add" or "etcdctl quota set", and then delete keys or raise the quota.',
+    reclaimsAutomatically
+      ? `Writes resume below ${percentOf(GUARANTEED_QUOTA_RATIO, 1)} of the quota, so delete more than ${excess} or raise the quota.`
+      : "Delete keys or raise the quota.",
     reclaimsAutomatically
       ? "The alarm then clears by itself."
       : 'After that, clear the alarm with "etcdctl reclaim".',
+    'If a client keeps adding keys, first stop it with "etcdctl throttle add" or "etcdctl quota set".',
   );
   return [problem];
 }
 
 function retentionProblems({ reporting }: Cluster): KnownProblem[] {
-  if (!reporting.some(({ report }) => report.retentionCutShort)) return [];
-  const summary = "less history is kept than --auto-compaction-retention asks for";
-  const details = ["It did not fit. Shorten the retention, or raise the quota or memory limit."];
-  return [newProblem("retention-cut-short", { summary, details })];
+  const report = reporting.find((member) => member.report.retentionCutShort)?.report;
+  if (report === undefined) return [];
+  const promised = hasRetention(report.settings)
+    ? "--auto-compaction-retention asks for"
+    : "the usual five minutes";
+  const age = historyAgeText(report.historyAgeMs);
+  return [
+    newProblem("retention-cut-short", {
+      summary: `less history is kept than ${promised}`,
+      details: [
+        age === "" ? "More did not fit." : `It ${age}, because more did not fit.`,
+        "Slow watchers and paged lists may have to start over.",
+        "To keep more, delete keys, or raise the quota, the memory limit or the disk space.",
+      ],
+      checks: ["etcdctl auto-maintenance"],
+    }),
+  ];
 }
 
 interface ResourceAdvice {
@@ -611,6 +620,8 @@ function resourceProblem(resource: Resource, member: MemberHealth | undefined): 
   const percent = percentOf(used, limit);
   const isFillable = kind === "disk" || kind.endsWith("-quota");
   let summary = `${subject} is ${isFillable ? `${percent} full` : `at ${percent} of its limit`}`;
+  if (kind === "backend-quota" && scope === LIVE_DATA_SCOPE)
+    summary = `${subject} takes ${percent} of the backend quota`;
   // `exhaustedInMs` is 0 if the resource is exhausted, and -1 if exhaustion is not projected.
   if (exhaustedInMs > 0)
     summary += ` and is projected to run out in ${shortDurationText(exhaustedInMs)}`;

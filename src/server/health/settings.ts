@@ -34,6 +34,11 @@ export function sharedSettings(options: MemberOptions, quotaBytes: number): Sett
   return Object.entries(values).map(([flag, value]) => ({ flag, value: String(value) }));
 }
 
+/** Reports whether `sharedSettings` are those of a member with --auto-compaction-retention. */
+export function hasRetention(settings: readonly Setting[]): boolean {
+  return settings.some(({ flag, value }) => flag === "auto-compaction-retention" && value !== "0");
+}
+
 function retentionText({ autoCompaction }: MemberOptions): string {
   if (autoCompaction === undefined) return "0";
   return autoCompaction.mode === "periodic"

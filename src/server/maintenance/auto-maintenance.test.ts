@@ -10,6 +10,7 @@ import { TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { PeerError } from "../../io/peer-error.ts";
 import { encodePutRequest } from "../../wire/generated/messages/rpc-kv.ts";
 import { Paths } from "../../wire/generated/services.ts";
+import { diskFull } from "../admission/space-budget.ts";
 import type { MemberOptions } from "../options.ts";
 
 const QUOTA_BYTES = 1_000_000;
@@ -94,21 +95,71 @@ test("a write that is too large for the quota fails without an alarm", () => {
   assert.equal(cluster.member(1).state.alarms.count, 0);
 });
 
-test("a file above the quota stops the writes before it fills the disk, after a warning", async () => {
-  const cluster = start(1);
-  const statusWith = async (availableBytes: number): Promise<string> => {
-    cluster.diskOf(1).availableBytes = availableBytes;
-    cluster.world.runFor(11_000);
-    write(cluster, 0.001);
-    return (await cluster.status.run()).out;
+/** Puts 10 kB through a member, and returns the error and how long it took. */
+function timedPut(cluster: TestCluster, at: number): [string | undefined, number] {
+  const { nowMs } = cluster.world;
+  const request = encodePutRequest({ key: Buffer.from("hot"), value: new Uint8Array(10_000) });
+  const call = cluster.api(at).call(Paths.KV.Put, request);
+  assert.ok(cluster.until(() => call.isDone));
+  return [call.error?.message, cluster.world.nowMs - nowMs];
+}
+
+test("full disks delay and reject writes only if no quorum has space, and raise no alarm", () => {
+  const cluster = start(3);
+  const setFreeBytes = (at: number, bytes: number): void => {
+    cluster.diskOf(at).availableBytes = bytes;
+    cluster.world.runFor(21_000);
   };
-  write(cluster, 0.7, Infinity, 2100);
-  assert.match(await statusWith(200e6), /^DEGRADED: .*disk/);
-  assert.equal(cluster.failures.length, 0);
-  assert.match(await statusWith(100e6), /Free some disk space/);
-  assert.match(cluster.failures.pop()!, /database space exceeded/);
-  await statusWith(1e9);
-  assert.deepEqual(cluster.failures, []);
+  const addKeysUntilRejected = (): string | undefined => {
+    while (cluster.failures.length === 0) {
+      cluster.putMany(cluster.member(1), 20, `/new/${cluster.world.nowMs}/`.padEnd(900));
+      cluster.world.runFor(21_000);
+    }
+    return cluster.failures.splice(0)[0];
+  };
+  // The file is larger than the quota, although live data is not.
+  write(cluster, 0.6, Infinity, 2100);
+  write(cluster, 0.1);
+  setFreeBytes(3, 0);
+  for (const at of [1, 3]) {
+    const [error, tookMs] = timedPut(cluster, at);
+    assert.ok(error === undefined && tookMs < 100, `${error} after ${tookMs} ms`);
+  }
+  assert.equal(cluster.member(1).mvcc.compactRevision, -1);
+  setFreeBytes(2, 0);
+  assert.equal(addKeysUntilRejected(), diskFull.message);
+  assert.equal(cluster.member(1).state.alarms.count, 0);
+  setFreeBytes(3, 1e9);
+  assert.equal(timedPut(cluster, 1)[0], undefined);
+  cluster.stop(3);
+  assert.equal(addKeysUntilRejected(), diskFull.message);
+});
+
+test("automatic shrinking keeps disk space in reserve, and a client's defrag does not", () => {
+  const cluster = start(1);
+  const { backend, defragmenter } = cluster.member(1);
+  write(cluster, 0.7);
+  cluster.world.runFor(12 * MINUTE_MS);
+  assert.ok(backend.sizeBytes < 100_000 && backend.allocatedBytes > 0.7 * QUOTA_BYTES);
+  defragmenter.request(assert.ifError);
+  assert.ok(cluster.until(() => backend.allocatedBytes < 200_000));
+});
+
+test("status shows how far back history goes, with a notice while that is too short", async () => {
+  const cluster = start(1);
+  write(cluster, 0.8, Infinity);
+  cluster.world.runFor(6 * MINUTE_MS);
+  // About 150 kB of history fit, which is 15 s of these writes.
+  for (let second = 0; second < 60; second++) {
+    write(cluster, 0.01);
+    cluster.world.runFor(1000);
+  }
+  const { out } = await cluster.status.run();
+  assert.match(out, /^live data +m1 +8\d\d kB \/ 1.0 MB/m);
+  assert.match(out, /^History: +goes back about 1\ds$/m);
+  assert.match(out, /^NOTICE +less history is kept than the usual five minutes$/m);
+  cluster.world.runFor(6 * MINUTE_MS);
+  assert.doesNotMatch((await cluster.status.run()).out, /NOTICE/);
 });
 
 test("a defragmentation that has no effect is retried with exponential backoff", () => {

@@ -91,7 +91,7 @@ interface AutoMaintenanceDeps {
   readonly eventLog: Pick<EventLog, "record">;
   readonly spaceAlarm: Pick<SpaceAlarm, "disarmObsolete">;
   readonly budget: Pick<SpaceBudget, "tryExtend">;
-  readonly needs: Pick<NeededHistory, "query">;
+  readonly needs: Pick<NeededHistory, "query" | "windowRevision">;
   readonly mode: AutoMaintenanceMode;
   /** etcd's retention flags; undefined if they are not set. */
   readonly autoCompaction: AutoCompaction | undefined;
@@ -130,6 +130,12 @@ export class AutoMaintenance {
    */
   get isRetentionCutShort(): boolean {
     return this.#compactedRevision > this.retainedRevision;
+  }
+
+  /** Like `isRetentionCutShort`, but without that flag it is about the last five minutes. */
+  get isHistoryCutShort(): boolean {
+    if (this.#retention !== undefined) return this.isRetentionCutShort;
+    return this.#compactedRevision > this.#deps.needs.windowRevision;
   }
 
   /** The oldest revision that --auto-compaction-retention keeps; Infinity without the flag. */

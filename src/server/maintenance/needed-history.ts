@@ -43,10 +43,11 @@ interface NeededHistoryDeps extends PeerCaller {
 export class NeededHistory {
   readonly #deps: NeededHistoryDeps;
   /**
-   * The periods that cover the window, oldest first, each with the oldest revision that was current
-   * or read during it. What clients saw before the member started is unknown.
+   * The periods that cover the window, oldest first, each with the revision at its start and the
+   * oldest one that was current or read during it. What clients saw before the member started is
+   * unknown.
    */
-  readonly #periods = [{ startMs: Number.NEGATIVE_INFINITY, revision: 0 }];
+  readonly #periods = [{ startMs: Number.NEGATIVE_INFINITY, startRevision: 0, revision: 0 }];
   /** When each unreachable peer first failed to respond. */
   readonly #unreachableSinceMs = new Map<bigint, number>();
 
@@ -58,8 +59,14 @@ export class NeededHistory {
   sample(): void {
     const periods = this.#periods;
     const startMs = this.#deps.clock.monotonicMs();
-    periods.push({ startMs, revision: this.#deps.mvcc.currentRevision });
+    const revision = this.#deps.mvcc.currentRevision;
+    periods.push({ startMs, startRevision: revision, revision });
     while (startMs - periods[1]!.startMs >= HISTORY_WINDOW_MS) periods.shift();
+  }
+
+  /** The revision that was current five minutes ago, or 0 if the member has started since. */
+  get windowRevision(): number {
+    return this.#periods[0]!.startRevision;
   }
 
   /** Records that a client has read at `revision`, and may do so again. */

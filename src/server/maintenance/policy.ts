@@ -52,7 +52,7 @@ export interface PolicyInputs {
   /** See `SpaceBudget.mustShrink`. */
   readonly mustShrink: boolean;
   readonly role: "leader" | "follower" | "leaderless";
-  /** False on a learner, during a compaction, or if the current revision is already compacted. */
+  /** False on a learner or a full disk, during a compaction, or if nothing is left to compact. */
   readonly canCompact: boolean;
   /** Reports whether some history is older than this member's clients and retention flags need. */
   readonly hasExpiredHistory: () => boolean;

@@ -20,6 +20,8 @@ import { HISTORY_WINDOW_MS, type PolicyInputs } from "./policy.ts";
 const CHECK_INTERVAL_MS = 10_000;
 /** The fraction of the history budget that clients may write between two checks. */
 const CHECK_INTERVAL_RATIO = 1 / 64;
+/** Well below the database's reserve, because another program can fill the disk at any time. */
+const MAX_CHECK_INTERVAL_BYTES = 1 << 20;
 /** The period over which the write rate is measured. */
 const WRITE_RATE_WINDOW_MS = 60_000;
 
@@ -61,10 +63,10 @@ export class MaintenanceScheduler {
     this.auto.start();
   }
 
-  /** Called after each batch of applied entries. */
-  checkAfterApply(): void {
+  /** Called after each batch of applied entries, and on every tick, because all writes may wait. */
+  checkIfDue(): void {
     const { backend, budget, state } = this.#deps;
-    const isShort = budget.pressure >= 1 || state.alarms.isActive(AlarmType.NOSPACE);
+    const isShort = budget.isShort || state.alarms.isActive(AlarmType.NOSPACE);
     if (isShort || backend.writtenBytes >= this.#checkAtBytes) this.#check();
   }
 
@@ -73,12 +75,11 @@ export class MaintenanceScheduler {
   }
 
   #check(): void {
-    const { backend, budget, spaceAlarm, raft } = this.#deps;
+    const { backend, budget } = this.#deps;
     // Querying a hung file system could block the event loop.
     if (!this.#deps.diskHang.isSuspected) budget.measure();
-    this.#checkAtBytes = backend.writtenBytes + CHECK_INTERVAL_RATIO * budget.tightest.maxBytes;
-    if (budget.overflow === "full" && this.auto.mode === "on" && !raft.isLearner)
-      spaceAlarm.raise();
+    const intervalBytes = CHECK_INTERVAL_RATIO * budget.tightest.maxBytes;
+    this.#checkAtBytes = backend.writtenBytes + Math.min(intervalBytes, MAX_CHECK_INTERVAL_BYTES);
     this.auto.check();
   }
 
@@ -111,6 +112,7 @@ export class MaintenanceScheduler {
       // A standby's limits must not cost the voters their history.
       canCompact:
         !raft.isLearner &&
+        budget.canCompact &&
         state.compaction.current === undefined &&
         mvcc.compactRevision < mvcc.currentRevision,
       hasExpiredHistory: () =>

@@ -74,7 +74,7 @@ export function createMaintenance(
     scheduler,
     report: () => ({
       compactionDebt: compactor.measureDebt(),
-      retentionCutShort: scheduler.auto.isRetentionCutShort,
+      retentionCutShort: scheduler.auto.isHistoryCutShort,
     }),
   };
 }

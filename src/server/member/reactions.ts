@@ -86,6 +86,8 @@ export class Reactions implements ApplyListener {
     diskHealth.respond();
     this.#deps.placement.tick();
     admission.flowControl.tick();
+    this.#deps.maintenance.scheduler.checkIfDue();
+    snapshots.checkpointer.tick();
   }
 
   // --- Leadership
@@ -177,7 +179,7 @@ export class Reactions implements ApplyListener {
     this.#deliverWatchEvents();
     admission.prefixQuotas.refresh();
     admission.throttles.refresh();
-    maintenance.scheduler.checkAfterApply();
+    maintenance.scheduler.checkIfDue();
     admission.spaceAlarm.disarmForRemovedMember();
   }
 

@@ -34,7 +34,7 @@ test("members that start together use different request IDs, even if their IDs e
     entries.push(data);
     return "ok" as const;
   };
-  const raft = { commit: 0, lead: 1n, term: 1, uncommittedBytes: 0, propose };
+  const raft = { commit: 0, lead: 1n, term: 1, uncommittedBytes: 0, pendingBytes: 0, propose };
   for (const memberId of [0x1_abcdn, 0x2_abcdn]) {
     const waiter = { settle() {}, fail() {} };
     proposalsTo(raft, clock, memberId).propose(RequestField.Put, new Uint8Array(6), 0, 6, waiter);
@@ -45,7 +45,14 @@ test("members that start together use different request IDs, even if their IDs e
 
 test("a proposal lost in a leader change fails soon after the new leader's first commit", () => {
   const clock = new ManualClock();
-  const raft = { commit: 0, lead: 1n, term: 1, uncommittedBytes: 0, propose: () => result };
+  const raft = {
+    commit: 0,
+    lead: 1n,
+    term: 1,
+    uncommittedBytes: 0,
+    pendingBytes: 0,
+    propose: () => result,
+  };
   let result: "ok" | "unavailable" = "ok";
   const proposals = proposalsTo(raft, clock);
   const failed: string[] = [];

@@ -84,7 +84,10 @@ interface HeldProposal {
   readonly call: CancelableCall | undefined;
 }
 
-type ProposalRaft = Pick<Raft, "propose" | "commit" | "lead" | "term" | "uncommittedBytes">;
+type ProposalRaft = Pick<
+  Raft,
+  "propose" | "commit" | "lead" | "term" | "uncommittedBytes" | "pendingBytes"
+>;
 
 export class Proposals {
   readonly #clock: Clock;
@@ -150,6 +153,11 @@ export class Proposals {
   /** The total size of this member's entries that are proposed and not applied. */
   get proposedBytes(): number {
     return this.#proposedBytes;
+  }
+
+  /** The size of the admitted writes that are not applied, including those of other members. */
+  get pendingBytes(): number {
+    return Math.max(this.#proposedBytes, this.#raft.pendingBytes);
   }
 
   /** The total size of the uncommitted entries, including those that wait for a leader. */

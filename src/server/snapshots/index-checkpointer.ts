@@ -19,9 +19,20 @@ import { assert } from "../../base/assert.ts";
 import { GeneratorJob, STEP_US, type Steps } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import { type Clock, type Disk, type Random, removeQuietly } from "../../io/io.ts";
-import { repeat } from "../../io/supervise.ts";
-import { attempt, runJob, type Task, type TaskScope, waitFor } from "../../io/task.ts";
-import type { IndexCheckpointWriter } from "../../state/mvcc/index-checkpoint.ts";
+import { repeat, supervise } from "../../io/supervise.ts";
+import {
+  attempt,
+  Condition,
+  runJob,
+  sleep,
+  type Task,
+  type TaskScope,
+  waitFor,
+} from "../../io/task.ts";
+import {
+  checkpointMemoryBytes,
+  type IndexCheckpointWriter,
+} from "../../state/mvcc/index-checkpoint.ts";
 import type { State, StateLoader } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
@@ -54,8 +65,8 @@ const JOURNAL_THRESHOLD_DIVISOR = 256;
  * new checkpoint, the old checkpoint is discarded.
  */
 const JOURNAL_DISCARD_FACTOR = 4;
-/** Estimated checkpoint size per key of typical length. */
-const CHECKPOINT_BYTES_PER_KEY = 150;
+/** The minimum time between two attempts to trim such a journal. */
+const JOURNAL_RETRY_MS = 100;
 
 interface IndexCheckpointerDeps {
   readonly clock: Clock;
@@ -67,6 +78,7 @@ interface IndexCheckpointerDeps {
   readonly backend: Backend;
   readonly dataDir: DataDir;
   readonly diskHang: { readonly isSuspected: boolean };
+  readonly memory: { canSpare(bytes: number): boolean };
   /**
    * The size of the records that were read at startup because the checkpoint did not cover them.
    */
@@ -86,6 +98,8 @@ export class IndexCheckpointer {
   /** The ID of the checkpoint that `#latestId` replaced, or 0. */
   #replacedId = 0;
   #isSaving = false;
+  /** Notified on every tick. */
+  readonly #ticked = new Condition();
   /** Set at shutdown, when encoding a checkpoint no longer has to yield after every few keys. */
   #isShuttingDown = false;
 
@@ -101,6 +115,25 @@ export class IndexCheckpointer {
     repeat(this.#deps, { name: "index checkpoint", periodMs: INTERVAL_MS }, () =>
       this.#saveIfDue(),
     );
+    this.#deps.tasks.spawn("tombstone journal", this.#limitJournal());
+  }
+
+  /** Called once per heartbeat interval. */
+  tick(): void {
+    this.#ticked.notify();
+  }
+
+  /** With long keys, the journal could fill the disk before the next periodic check. */
+  *#limitJournal(): Task {
+    const { clock, diskHang } = this.#deps;
+    for (;;) {
+      yield* this.#ticked.until(
+        () =>
+          this.#journalFill > JOURNAL_DISCARD_FACTOR && !this.#isSaving && !diskHang.isSuspected,
+      );
+      yield* supervise(this.#deps, { name: "tombstone journal" }, () => this.#trimJournal());
+      yield* sleep(clock, JOURNAL_RETRY_MS);
+    }
   }
 
   /** Called when the leader's database has replaced this member's. */
@@ -176,13 +209,15 @@ export class IndexCheckpointer {
 
   /** Writes and adopts a checkpoint. */
   *#save(): Task {
-    const { clock, disk, state, backend, dataDir } = this.#deps;
+    const { clock, disk, state, backend, dataDir, memory } = this.#deps;
     assert(!this.#isSaving, "two index checkpoints are written concurrently");
     // The first removal ignores errors. Retry it and fail, so that old checkpoints cannot pile up.
     const replacedPath = checkpointPath(dataDir, this.#replacedId);
     if (disk.exists(replacedPath)) disk.remove(replacedPath);
-    const checkpoint = state.startIndexCheckpoint();
-    if (checkpoint === undefined || !hasDiskSpace(disk, dataDir, state)) return;
+    const fits =
+      hasDiskSpace(disk, dataDir, state) && memory.canSpare(checkpointMemoryBytes(state.mvcc));
+    const checkpoint = fits ? state.startIndexCheckpoint() : undefined;
+    if (checkpoint === undefined) return;
     const { writtenBytes } = backend;
     const beganMs = clock.monotonicMs();
     const id = 1 + this.#random.below(ID_RANGE - 1);
@@ -239,10 +274,9 @@ export class IndexCheckpointer {
 }
 
 function hasDiskSpace(disk: Disk, { snapDirectory }: DataDir, { mvcc }: State): boolean {
-  return (
-    disk.freeBytes(snapDirectory) >=
-    mvcc.index.keyCount * CHECKPOINT_BYTES_PER_KEY + 2 * WAL_RESERVE_BYTES
-  );
+  // A checkpoint has the layout of the index, without its hash table and its free space.
+  const maxBytes = mvcc.indexBytes + mvcc.index.longKeyBytes;
+  return disk.freeBytes(snapDirectory) >= maxBytes + 2 * WAL_RESERVE_BYTES;
 }
 
 function checkpointPath({ snapDirectory }: DataDir, id: number): string {

@@ -34,7 +34,7 @@ interface SnapshotSubsystemDeps {
     neededWalIndexes(): number[];
   };
   readonly sourceCheck: SourceCheck;
-  readonly memory: { readonly maxHistoryRecords: number };
+  readonly memory: { readonly isHigh: boolean; canSpare(bytes: number): boolean };
   readonly spareDiskBytes: () => number;
   readonly beforeTruncation: (index: number, proceed: () => void) => void;
   readonly onInstalled: (index: number) => void;
@@ -44,7 +44,7 @@ interface SnapshotSubsystemDeps {
 export function createSnapshots(core: MemberCore, deps: SnapshotSubsystemDeps): SnapshotSubsystem {
   const { snapshotIndex, startupReadBytes, diskHang, peerStatus, sourceCheck } = deps;
   const { memory, spareDiskBytes, beforeTruncation, onRepairSnapshot } = deps;
-  const checkpointer = new IndexCheckpointer({ ...core, startupReadBytes, diskHang });
+  const checkpointer = new IndexCheckpointer({ ...core, startupReadBytes, diskHang, memory });
   const catchUp = new WalCatchUp({
     ...core,
     snapshotIndex,
@@ -60,9 +60,8 @@ export function createSnapshots(core: MemberCore, deps: SnapshotSubsystemDeps): 
     watch: deps.watch,
     snapshots: log,
     // Keep the replaced database only if the disk still has space for another snapshot, and memory
-    // is not short. `maxHistoryRecords` is finite only while memory is short.
-    canRetain: (sizeBytes) =>
-      sizeBytes < spareDiskBytes() && !Number.isFinite(memory.maxHistoryRecords),
+    // is not short.
+    canRetain: (sizeBytes) => sizeBytes < spareDiskBytes() && !memory.isHigh,
     onReplaced: deps.onInstalled,
   });
   const receiver = new SnapshotReceiver({ ...core, diskHang, onRepairSnapshot });

@@ -252,6 +252,23 @@ export class TimeSeries {
     return [...this.day.readings(name).filter(({ atMs }) => atMs < fineFromMs), ...fine];
   }
 
+  /**
+   * Estimates when the revision after `revision` was created, by interpolating between readings.
+   * Returns undefined if that was before the first reading.
+   */
+  endOfRevisionMs(
+    revision: number,
+    now: Pick<SizeSample, "atMs" | "revision">,
+  ): number | undefined {
+    const readings = this.#readingsUpTo("revision", now.atMs, now.revision);
+    const at = readings.findLastIndex(({ value }) => value <= revision);
+    const [before, after] = [readings[at], readings[at + 1]];
+    if (before === undefined) return undefined;
+    if (after === undefined) return now.atMs;
+    const fraction = (revision + 1 - before.value) / (after.value - before.value);
+    return before.atMs + fraction * (after.atMs - before.atMs);
+  }
+
   /** Returns the recent sustained growth rates (growth.ts), up to `now`. */
   rates(now: SizeSample): GrowthRates {
     const revisions = this.#readingsUpTo("revision", now.atMs, now.revision);

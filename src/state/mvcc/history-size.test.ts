@@ -20,6 +20,39 @@ test("a few large revisions before many small ones are cut by their size", () =>
   assert.equal(Job.runSync(findHistoryCut(applied.state.mvcc, 260_000))!.revision, 7);
 });
 
+test("the memory of history is what the index has allocated for it, and compaction frees it", () => {
+  const applied = new AppliedState();
+  const { mvcc } = applied.state;
+  const keys = [5, 900, 2000].flatMap((length) =>
+    Array.from({ length: 100 }, (_, at) => `${at}/`.padEnd(length, "k")),
+  );
+  for (let generation = 0; generation < 2; generation++) {
+    for (const key of [...keys, ...keys]) applied.put(key, "v");
+    applied.delete("0", "a");
+  }
+  applied.put("live", "v");
+  const nameBytes = keys.join("").length;
+  for (const { state } of [applied, applied.restarted()]) {
+    const keyBytes = state.mvcc.historyMemoryBytes - 24 * state.mvcc.index.history.nodeCount;
+    assert.ok(keyBytes > nameBytes && keyBytes < nameBytes + 100 * keys.length, `${keyBytes}`);
+  }
+  const { indexBytes } = mvcc;
+  applied.compact(mvcc.currentRevision);
+  applied.finishCompaction();
+  assert.deepEqual([mvcc.historyMemoryBytes, mvcc.index.longKeyBytes], [0, 0]);
+  assert.ok(mvcc.indexBytes < indexBytes - 60_000, "the names of the removed keys are released");
+});
+
+test("a checkpoint passes on a long history while it is copying it", () => {
+  const applied = new AppliedState();
+  for (let at = 0; at < 40_000; at++) applied.put("hot", "");
+  const sizesByStep = [0];
+  const write = ({ length }: Uint8Array): void =>
+    void (sizesByStep[sizesByStep.length - 1]! += length);
+  for (const _ of applied.state.startIndexCheckpoint()!.run(write)) sizesByStep.push(0);
+  assert.ok(Math.max(...sizesByStep) < applied.state.mvcc.historyMemoryBytes / 2);
+});
+
 test("a cut frees between half and all of the requested bytes, unless one revision is larger", () => {
   for (let seed = 1; seed <= 30; seed++) {
     withSmallLimits(seed, () => {

@@ -12,7 +12,8 @@
 //
 // With the base key "/pods/a-17", the key "/pods/b-03" shares 6 bytes and has the suffix "b-03".
 //
-// New suffixes are appended. The space of removed keys is reclaimed when the block next fills up.
+// New suffixes are appended. The space of removed keys is reclaimed when the block next fills up,
+// or when they take a quarter of it.
 
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import { copyRange } from "../../wire/protobuf/writer.ts";
@@ -28,6 +29,9 @@ const INITIAL_BYTES = 256;
  * the event loop.
  */
 const MAX_INLINE_KEY_BYTES = 1000;
+/** A block is rewritten to release the bytes of removed keys only if they exceed both limits. */
+const MAX_DEAD_RATIO = 0.25;
+const MAX_DEAD_BYTES = 32 << 10;
 /** Stored in place of a suffix length to mark a key that is stored as a string. */
 const LONG_KEY_MARKER = 0xffff;
 /** @fixed Part of the layout of a block. */
@@ -144,6 +148,16 @@ export class KeyArena {
     block.usedBytes = copyRange(block.bytes, block.usedBytes, bytes, start + shared, end);
   }
 
+  /** Returns the number of bytes that are stored for the slot's key. */
+  storedBytesOf(slot: number): number {
+    const length = this.#blocks[slot >>> BLOCK_BITS]!.lengths[slot & BLOCK_MASK]!;
+    return length === LONG_KEY_MARKER ? this.#longKeys.get(slot)!.length : length;
+  }
+
+  get largestBlockBytes(): number {
+    return this.#blocks.reduce((max, { usedBytes }) => Math.max(max, usedBytes), 0);
+  }
+
   get memoryBytes(): number {
     let sum = 0;
     for (const { bytes, starts, lengths } of this.#blocks) {
@@ -176,8 +190,10 @@ export class KeyArena {
     };
   }
 
-  /** Releases the block that contains `slot`, after it has been checkpointed. */
+  /** Releases the last block, which contains `slot`, after it has been checkpointed. */
   dropBlock(slot: number): void {
+    this.#longKeys.clear();
+    this.longKeyBytes = 0;
     this.#blocks[slot >>> BLOCK_BITS] = newBlock(/* slots */ 0);
   }
 
@@ -207,6 +223,8 @@ export class KeyArena {
       this.#longKeys.delete(slot);
     } else block.deadBytes += block.lengths[at]!;
     block.lengths[at] = block.starts[at] = 0;
+    if (block.deadBytes > Math.max(MAX_DEAD_BYTES, MAX_DEAD_RATIO * block.usedBytes))
+      growBlock(block, /* length */ 0);
   }
 }
 

@@ -45,6 +45,7 @@ const LIST = 7;
 
 /** Size of a node in doubles. `main` is the first, and the rest are 32-bit words. */
 const NODE_DOUBLES = 3;
+export const NODE_BYTES: number = 8 * NODE_DOUBLES;
 const NODE_WORDS = 2 * NODE_DOUBLES;
 /** Offsets within a node, in 32-bit words. */
 const NODE_SUB = 2;

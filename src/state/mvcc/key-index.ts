@@ -30,6 +30,18 @@ import { RevisionHeap } from "./revision-heap.ts";
 const HASH_SLOTS_PER_STEP = 2048;
 const APPEND_SLOTS_PER_STEP: number = 8 * LEAF_SLOTS;
 
+/**
+ * The memory of a slot in all the arrays that it indexes: 32 bytes of history, 6 of the arena, 6 of
+ * space usage, a checksum of 4, and on average 16 of the hash table. It stays allocated for reuse.
+ * @fixed It follows from the layout of those arrays.
+ */
+const SLOT_BYTES = 64;
+/**
+ * A deleted key also has its place in `KeyOrder`, and an entry in `dueKeys`.
+ * @fixed It follows from their layout.
+ */
+const DELETED_KEY_BYTES = SLOT_BYTES + 12 + 16;
+
 export interface RestoredRecord {
   main: number;
   sub: number;
@@ -42,6 +54,10 @@ export class KeyIndex {
   readonly history: KeyHistory = new KeyHistory();
   /** The number of keys, including those that only have a tombstone. */
   keyCount = 0;
+
+  /** The keys whose newest revision is a tombstone, and the memory that they take. */
+  deletedKeyCount = 0;
+  deletedKeyBytes = 0;
 
   /**
    * Each key that is `KeyHistory.isCompactable`, once, under a revision that is at most its
@@ -98,9 +114,14 @@ export class KeyIndex {
     return this.#arena.longKeyBytes;
   }
 
-  /** The fraction of slots that are free for reuse. */
-  get freeSlotFraction(): number {
-    return this.#freeSlots.length / Math.max(1, this.#slotCount);
+  /** The memory of the slots that new keys can reuse. */
+  get freeSlotBytes(): number {
+    return SLOT_BYTES * this.#freeSlots.length;
+  }
+
+  /** About the most bytes of key names that one section of a checkpoint can have. */
+  get maxSectionKeyBytes(): number {
+    return this.#arena.largestBlockBytes + this.#arena.longKeyBytes;
   }
 
   /** Returns a key's hash, for a caller that passes it to `find` and then adds the key. */
@@ -152,7 +173,9 @@ export class KeyIndex {
     const wasLive = this.history.isLive(slot);
     this.#beforeChange(slot, main);
     this.history.put(slot, main, sub, replacedBytes, replacedChecksum);
-    if (!wasLive) this.#order.adjustLiveCount(this.keyOf(slot), 1);
+    if (wasLive) return;
+    this.#order.adjustLiveCount(this.keyOf(slot), 1);
+    this.#countDeletedKey(slot, -1);
   }
 
   /** Records the deletion of a live key. */
@@ -167,6 +190,12 @@ export class KeyIndex {
     const wasLive = this.history.tombstone(slot, main, sub, replacedBytes, replacedChecksum);
     assert(wasLive, "deletion of a key that does not exist", main);
     this.#order.adjustLiveCount(this.keyOf(slot), -1);
+    this.#countDeletedKey(slot, 1);
+  }
+
+  #countDeletedKey(slot: number, by: 1 | -1): void {
+    this.deletedKeyCount += by;
+    this.deletedKeyBytes += by * (DELETED_KEY_BYTES + this.#arena.storedBytesOf(slot));
   }
 
   #beforeChange(slot: number, main: number): void {
@@ -218,6 +247,7 @@ export class KeyIndex {
     if (tombstone) {
       this.#beforeChange(slot, main);
       this.history.restoreTombstone(slot, main, sub);
+      this.#countDeletedKey(slot, 1);
     } else this.history.restore(slot, main, sub, record.created, record.version);
     if (this.#keepsOrder) this.#order.insert(slot, latin1(bytes, start, end), !tombstone);
     return slot;
@@ -237,9 +267,9 @@ export class KeyIndex {
     else if (wasLive) history.tombstone(slot, main, sub, replacedBytes, replacedChecksum);
     // A second tombstone changes no read, but compaction deletes only what the index lists.
     else history.restoreTombstone(slot, main, sub);
-    if (this.#keepsOrder && wasLive === tombstone) {
-      this.#order.adjustLiveCount(this.keyOf(slot), tombstone ? -1 : 1);
-    }
+    if (wasLive !== tombstone) return;
+    this.#countDeletedKey(slot, tombstone ? 1 : -1);
+    if (this.#keepsOrder) this.#order.adjustLiveCount(this.keyOf(slot), tombstone ? -1 : 1);
   }
 
   /** Continues a restore after `finishRestore`. */
@@ -273,7 +303,9 @@ export class KeyIndex {
     this.#loadedEnd = this.#slotCount;
     // The exact revision needs the history nodes, which are not loaded yet.
     for (let slot = first; slot < first + count; slot++) {
-      if (this.history.isCompactable(slot)) this.dueKeys.push(/* main */ 1, /* sub */ 0, slot);
+      if (!this.history.isCompactable(slot)) continue;
+      this.dueKeys.push(/* main */ 1, /* sub */ 0, slot);
+      if (!this.history.isLive(slot)) this.#countDeletedKey(slot, 1);
     }
     if (!this.#keepsOrder) {
       // Lookups have no B+ tree to fall back to, so complete the hash table now.
@@ -340,6 +372,7 @@ export class KeyIndex {
   #removeSlot(slot: number): void {
     assert(this.#hashedEnd === this.#loadedEnd, "key removed before the hash table was complete");
     const key = this.keyOf(slot);
+    this.#countDeletedKey(slot, -1);
     this.#order.remove(key);
     this.#table.remove(this.#table.hashText(key), slot);
     this.history.clear(slot);

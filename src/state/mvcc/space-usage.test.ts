@@ -69,6 +69,7 @@ function rowOf(tree: PrefixTree, node: number): Scanned {
  */
 function assertCountersMatchScan(applied: AppliedState): void {
   const { spaceUsage } = applied.state.mvcc;
+  assert.equal(spaceUsage.tombstones, spaceUsage.total(Column.Tombstones));
   const expected = new Map<number, Scanned>();
   for (const [directory, row] of scan(applied)) {
     const node = spaceUsage.tree.find(directory);

@@ -55,10 +55,11 @@ export class SpaceUsage {
   readonly tree: PrefixTree;
   /** The number of slots ever used. `sizeOf` and `nodeOf` accept any slot below it. */
   slotCount = 0;
-  /** The totals of these three columns, which admission control reads for every write. */
+  /** The totals of these four columns, which admission control reads for every write. */
   liveBytes = 0;
   historyBytes = 0;
   historyRecords = 0;
+  tombstones = 0;
   readonly #blocks: Block[] = [];
   readonly #trackedPrefixes: readonly string[];
 
@@ -168,7 +169,9 @@ export class SpaceUsage {
     const row = this.nodeOf(slot) * COLUMN_COUNT;
     const { counters } = this.tree;
     this.#addHistory(row, -sizeBytes, -1);
-    if (tombstone) counters[row + Column.Tombstones]!--;
+    if (!tombstone) return;
+    counters[row + Column.Tombstones]!--;
+    this.tombstones--;
   }
 
   /** Appends a checkpointed block of sizes and nodes. Every block but the last must be full. */
@@ -190,6 +193,7 @@ export class SpaceUsage {
     this.liveBytes = this.total(Column.LiveBytes);
     this.historyBytes = this.total(Column.HistoryBytes);
     this.historyRecords = this.total(Column.HistoryRecords);
+    this.tombstones = this.total(Column.Tombstones);
     for (const prefix of this.#trackedPrefixes) this.tree.pin(prefix);
   }
 
@@ -227,6 +231,7 @@ export class SpaceUsage {
     }
     this.#addHistory(row, TOMBSTONE_KEY_BYTES + valueBytes, 1);
     counters[row + Column.Tombstones]!++;
+    this.tombstones++;
   }
 
   #addLive(row: number, bytes: number): void {

@@ -69,6 +69,7 @@ function contentOf({ state, store }: AppliedState): Record<string, unknown> {
   return {
     keys,
     rows,
+    deleted: [index.deletedKeyCount, spaceUsage.tombstones],
     records: store.recordCount,
     hash: hash,
     checksum: mvcc.checksums.sum,

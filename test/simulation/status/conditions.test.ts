@@ -214,10 +214,15 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
   "retention-cut-short": {
     description: "m1 has compacted history that its retention flag would have kept.",
     status: "HEALTHY",
+    options: { autoCompaction: { mode: "periodic", periodMs: 3600_000 } },
     inject: (cluster) => {
       const { health } = cluster.member(1);
       const localReport = health.localReport.bind(health);
-      health.localReport = () => ({ ...localReport(), retentionCutShort: true });
+      health.localReport = () => ({
+        ...localReport(),
+        retentionCutShort: true,
+        historyAgeMs: 900_000,
+      });
     },
   },
   "member-down-briefly": {

@@ -27,7 +27,7 @@ export const HealthReportRequest_DESCRIPTOR: MessageDescriptor<HealthReportReque
 export const HealthReport_DESCRIPTOR: MessageDescriptor<HealthReport, HealthReportInit> = /* @__PURE__ */ describeMessage("quoratepb.HealthReport", "proto3", "header:1m status:2s summary:3s reporter_id:4U unix_ms:5i leader_id:6U fault_tolerance:7n members:8m* problems:9m* prefix_quotas:10m* auto_maintenance:11s endpoints:12m* reporter_instance:30s", () => [ResponseHeader_DESCRIPTOR, MemberHealth_DESCRIPTOR, Problem_DESCRIPTOR, Resource_DESCRIPTOR, EndpointStatus_DESCRIPTOR]);
 export const EndpointStatus_DESCRIPTOR: MessageDescriptor<EndpointStatus, EndpointStatusInit> = /* @__PURE__ */ describeMessage("quoratepb.EndpointStatus", "proto3", "endpoint:1s member:2s leader:3s has_quorum:4t error:5s");
 export const MemberHealth_DESCRIPTOR: MessageDescriptor<MemberHealth, MemberHealthInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberHealth", "proto3", "id:1U name:2s peer_urls:3s* client_urls:4s* role:5s status:6s reachable:7t probe_error:8s raft_connected:9t last_contact_ms:10i etcd_version:11s raft_lag:12i revision:13i checksum:14s compared_index:15i diverged:16t report:17m probe_error_kind:18s", () => [MemberReport_DESCRIPTOR]);
-export const MemberReport_DESCRIPTOR: MessageDescriptor<MemberReport, MemberReportInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberReport", "proto3", "version:1s etcd_version:2s supervisor:3s leader_id:4U applied_index:5i db_size:6i db_size_in_use:7i resources:8m* certificates:9m* requests:10m backup:13m throttles:14m* quarantined:20t repair_error:21s disputed_by:22U* withheld_from:23U* unverified_copies:24U* evicted_data_paths:25s* compaction_debt:26i write_slowdown_percent:27i needed_wal_index:30i repeated_snapshots_to:31U* disk_hung:38t shedding_clients:39t disk_hang_ms:40i longest_disk_hang_ms:41i wal_sync_ms:42i* gave_up_leadership:43t links:46m* starved_percent:47i settings:56m* repair_count:57i last_repair_age_ms:58i recent_crashes:64i waits:65m locked_out_clients:66m* restart_risks:67m* trusted_cas:70m* peer_port_admits_clients:71t most_connected_address:72s leader_priority:80i retention_cut_short:88t follower_lags:92m* not_replicating_to:100U* exit_reason:101s failing_tasks:160m* files_deleted:161t", () => [Resource_DESCRIPTOR, Certificate_DESCRIPTOR, RequestCounts_DESCRIPTOR, BackupHealth_DESCRIPTOR, Throttle_DESCRIPTOR, PeerLink_DESCRIPTOR, Setting_DESCRIPTOR, Waits_DESCRIPTOR, LockedOutClient_DESCRIPTOR, RestartRisk_DESCRIPTOR, TrustedCa_DESCRIPTOR, FollowerLag_DESCRIPTOR, FailingTask_DESCRIPTOR]);
+export const MemberReport_DESCRIPTOR: MessageDescriptor<MemberReport, MemberReportInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberReport", "proto3", "version:1s etcd_version:2s supervisor:3s leader_id:4U applied_index:5i db_size:6i db_size_in_use:7i resources:8m* certificates:9m* requests:10m backup:13m throttles:14m* quarantined:20t repair_error:21s disputed_by:22U* withheld_from:23U* unverified_copies:24U* evicted_data_paths:25s* compaction_debt:26i write_slowdown_percent:27i needed_wal_index:30i repeated_snapshots_to:31U* disk_hung:38t shedding_clients:39t disk_hang_ms:40i longest_disk_hang_ms:41i wal_sync_ms:42i* gave_up_leadership:43t links:46m* starved_percent:47i settings:56m* repair_count:57i last_repair_age_ms:58i recent_crashes:64i waits:65m locked_out_clients:66m* restart_risks:67m* trusted_cas:70m* peer_port_admits_clients:71t most_connected_address:72s leader_priority:80i retention_cut_short:88t follower_lags:92m* not_replicating_to:100U* exit_reason:101s failing_tasks:160m* files_deleted:161t disk_budget_bytes:180i disk_full:181t history_age_ms:182i", () => [Resource_DESCRIPTOR, Certificate_DESCRIPTOR, RequestCounts_DESCRIPTOR, BackupHealth_DESCRIPTOR, Throttle_DESCRIPTOR, PeerLink_DESCRIPTOR, Setting_DESCRIPTOR, Waits_DESCRIPTOR, LockedOutClient_DESCRIPTOR, RestartRisk_DESCRIPTOR, TrustedCa_DESCRIPTOR, FollowerLag_DESCRIPTOR, FailingTask_DESCRIPTOR]);
 export const FailingTask_DESCRIPTOR: MessageDescriptor<FailingTask, FailingTaskInit> = /* @__PURE__ */ describeMessage("quoratepb.FailingTask", "proto3", "name:1s duration_ms:2i error:3s");
 export const Waits_DESCRIPTOR: MessageDescriptor<Waits, WaitsInit> = /* @__PURE__ */ describeMessage("quoratepb.Waits", "proto3", "commit_ms:1i apply_ms:2i read_ms:3i write_ms:4i pause_ms:5i");
 export const LockedOutClient_DESCRIPTOR: MessageDescriptor<LockedOutClient, LockedOutClientInit> = /* @__PURE__ */ describeMessage("quoratepb.LockedOutClient", "proto3", "credential:1s client:2m error:3s rejections:4i idle_ms:5i", () => [ClientSelector_DESCRIPTOR]);
@@ -982,6 +982,9 @@ export interface MemberReport {
   exitReason: string;
   failingTasks: FailingTask[];
   filesDeleted: boolean;
+  diskBudgetBytes: number;
+  diskFull: boolean;
+  historyAgeMs: number;
 }
 
 export interface MemberReportInit {
@@ -1032,6 +1035,9 @@ export interface MemberReportInit {
   readonly exitReason?: string | undefined;
   readonly failingTasks?: readonly (FailingTaskInit | Uint8Array)[] | undefined;
   readonly filesDeleted?: boolean | undefined;
+  readonly diskBudgetBytes?: number | undefined;
+  readonly diskFull?: boolean | undefined;
+  readonly historyAgeMs?: number | undefined;
 }
 
 export function newMemberReport(): MemberReport {

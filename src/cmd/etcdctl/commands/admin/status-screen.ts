@@ -19,6 +19,9 @@ import {
   archiveText,
   backupText,
   displayName,
+  historyAgeText,
+  LIVE_DATA_SCOPE,
+  MANAGED_SPACE_TEXT,
   memberNameById,
   requestTotals,
   resourceName,
@@ -139,6 +142,8 @@ function summaryLines(report: HealthReport): string {
   const responded = report.endpoints.filter(({ error }) => error === "").length;
   const endpoints = `${responded} of ${countOf(report.endpoints.length, "endpoint")} sent a report`;
   const lines = [
+    ["DB size:", managedSpaceText(report)],
+    ["History:", historyAgeText(historyAgeMsOf(report))],
     ["Requests:", requestsText(report)],
     ...flowControlLines(report).map((line, at) => [at === 0 ? "Writes:" : "", line] as const),
     ["Disks:", unmeasuredDisksText(report)],
@@ -149,6 +154,20 @@ function summaryLines(report: HealthReport): string {
   return lines
     .map(([label, text]) => (text === "" ? "" : `${label.padEnd(12)}${printable(text)}\n`))
     .join("");
+}
+
+function managedSpaceText({ members }: HealthReport): string {
+  const resources = members.flatMap(({ report }) => report?.resources ?? []);
+  const isManaged = resources.some(({ scope }) => scope === LIVE_DATA_SCOPE);
+  return isManaged ? `includes ${MANAGED_SPACE_TEXT}` : "";
+}
+
+/** All members have the same history, but one that has restarted may not know its age. */
+function historyAgeMsOf({ members }: HealthReport): number {
+  return (
+    members.find(({ reachable, report }) => reachable && report?.historyAgeMs)?.report
+      ?.historyAgeMs ?? 0
+  );
 }
 
 function requestsText({ members }: HealthReport): string {
