@@ -72,6 +72,7 @@ const JOBS: readonly Job[] = [
     needs: IPROUTE,
   },
   { name: "space", command: `${E2E} space && ${E2E} space-kubernetes` },
+  { name: "space-limits", command: `${E2E} space-limits && ${E2E} space-limits 3` },
   { name: "flood", command: `${E2E} flood` },
   {
     name: "install",

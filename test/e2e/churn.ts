@@ -11,7 +11,7 @@
 // another checkout, but not release binaries, which cannot write heap snapshots.
 
 import assert from "node:assert/strict";
-import { mkdtempSync, readdirSync, readFileSync, rmSync, statSync } from "node:fs";
+import { mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { bytes } from "../../src/client/rpc/bytes.ts";
@@ -215,7 +215,8 @@ async function measure(member: ClusterMember): Promise<Footprint> {
   const { body: metrics } = await member.probe("/metrics");
   const countFiles = (path: string): number => readdirSync(path, { recursive: true }).length;
   return {
-    databaseBytes: statSync(join(dataDir, "member/snap/db")).size,
+    // The file's length also includes its reserve.
+    databaseBytes: (await member.status()).dbSize,
     files: countFiles(dataDir) + countFiles(backupDirOf(member)),
     descriptors: countFiles(`/proc/${member.pid}/fdinfo`),
     series: metrics.match(/^\w/gm)!.length,

@@ -120,13 +120,13 @@ export function newGroupId(): number {
 }
 
 /**
- * Mounts a new file system at `dataDir`, which must not exist yet. The image is sparse, and
- * large enough that no member runs short of space.
+ * Mounts a new file system at `dataDir`, which must not exist yet. The image is sparse, and by
+ * default large enough that no member runs short of space.
  */
-export function mountDisk(dataDir: string): HostChange {
+export function mountDisk(dataDir: string, sizeBytes: number = 8 * 2 ** 30): HostChange {
   const [image, disk] = [`'${dataDir}.image'`, `'${dataDir}'`];
   return {
-    apply: `truncate -s 8G ${image}; mkfs.ext4 -q -E lazy_journal_init=1 ${image}
+    apply: `truncate -s ${sizeBytes} ${image}; mkfs.ext4 -q -E lazy_journal_init=1 ${image}
       mkdir ${disk}; mount -o loop,noinit_itable ${image} ${disk}; rmdir ${disk}/lost+found`,
     // If the test was killed, the fault may not have been undone yet, and the member may
     // still be running.

@@ -11,6 +11,8 @@ const BASE_PAGES = 6;
 
 interface StoredRecord {
   readonly sizeBytes: number;
+  /** Undefined unless the record is a tombstone. */
+  readonly deletedKey: string | undefined;
   /** The lowest compact revision that deletes the record. */
   obsoleteAt: number;
 }
@@ -34,6 +36,18 @@ export class Ledger {
     return this.freedBy(this.revision + 1);
   }
 
+  /** The memory of history by the formula in the sizing guide, which ignores shared prefixes. */
+  get historyMemoryBytes(): number {
+    let bytes = 0;
+    const deletedKeys = new Set<string>();
+    for (const { obsoleteAt, deletedKey } of this.#records) {
+      if (obsoleteAt < Infinity) bytes += deletedKey === undefined ? 24 : 75;
+      if (deletedKey !== undefined && !this.#live.has(deletedKey)) deletedKeys.add(deletedKey);
+    }
+    for (const key of deletedKeys) bytes += key.length;
+    return bytes;
+  }
+
   /** Adds the next revision, which `member` has just applied. */
   append(member: Member, atMs: number): void {
     member.backend.scanRecords(
@@ -47,7 +61,11 @@ export class Ledger {
           this.liveBytes -= previous.sizeBytes;
         }
         const sizeBytes = end - start + (isTombstone ? 18 : 17);
-        const record = { sizeBytes, obsoleteAt: isTombstone ? main + 1 : Infinity };
+        const record = {
+          sizeBytes,
+          deletedKey: isTombstone ? key : undefined,
+          obsoleteAt: isTombstone ? main + 1 : Infinity,
+        };
         this.#records.push(record);
         if (isTombstone) this.#live.delete(key);
         else {

@@ -6,15 +6,21 @@ import { SEED } from "../../support/seed.ts";
 import { type SpacePlan, simulateSpace } from "./simulation.ts";
 
 const SEED_COUNT = Number(process.env["SPACE_SEEDS"] ?? scaled(2, 1000));
-/** These found WAL segments that were never purged, and a snapshot too large for a follower. */
-const KEPT_SEEDS = [6000036, 5000064];
+/** These found a tombstone journal that filled the disk, and a compaction on a full disk. */
+const KEPT_SEEDS = [2018, 142];
 const PLAIN: SpacePlan = {
   size: 1,
   liveRatio: 0.1,
   valueBytes: [9000],
   pattern: "hot key",
   retention: undefined,
+  keyPaddingBytes: 0,
+  deleteRatio: 0,
   writers: 1,
+  batchBytes: 10_000,
+  memoryFactor: Infinity,
+  filledMembers: [],
+  leftBytes: 0,
   pauseMs: 50,
   hasFaults: false,
   disk: "ample",
@@ -27,6 +33,23 @@ const REGRESSIONS: Record<string, Partial<SpacePlan>> = {
   "a retention that does not fit": { retention: { mode: "periodic", periodMs: 86_400_000 } },
   "a volume that is smaller than the quota": { disk: "small" },
   "the alarm of a member that stays down": { size: 3, liveRatio: 0.8, overfill: "stays down" },
+  "deleted long keys": { valueBytes: [0], keyPaddingBytes: 2000, deleteRatio: 1, memoryFactor: 1 },
+  "deleted keys with a retention": {
+    valueBytes: [0],
+    keyPaddingBytes: 200,
+    deleteRatio: 1,
+    memoryFactor: 1,
+    retention: { mode: "periodic", periodMs: 3600_000 },
+  },
+  "a follower's full disk": {
+    size: 3,
+    valueBytes: [1000],
+    liveRatio: 0.65,
+    pattern: "scattered",
+    filledMembers: [3],
+    leftBytes: 390_000,
+  },
+  "a single member's full disk": { valueBytes: [1000], filledMembers: [1] },
 };
 
 for (const [name, plan] of Object.entries(REGRESSIONS)) {

@@ -1,7 +1,9 @@
 // Checks the six promises in docs/guides/database-space.md. A run has these phases, with the quota
 // in force throughout:
 //
-//   load ─► churn with faults ─► overfill, and follow the advice ─► churn again ─► rest
+//   load ─► churn with faults ─► fill the memory ─► fill some disks ─► fill the quota ─► rest
+//
+// After each of the three shortages, it follows the advice, and churns again.
 //
 // The checks use `Ledger` and the public API, and none of the policy's constants.
 
@@ -47,11 +49,27 @@ const SCALED_LIMITS = {
   "receiver.ts:SYNC_EVERY_BYTES": 1 << 14,
   MAX_STARTUP_READ_BYTES: 1 << 18,
   ALWAYS_HASHED_LIVE_BYTES: 1 << 12,
+  "slot-blocks.ts:BLOCK_BITS": 6,
+  "key-history.ts:NODE_BITS": 7,
+  "revision-heap.ts:SEGMENT_BITS": 6,
+  MAX_SUMMARY_INTERVAL_COUNT: 8,
+  REMEASURE_GROWTH_BYTES: 1 << 13,
+  MAX_DEAD_BYTES: 1 << 7,
+  MAX_CHECK_INTERVAL_BYTES: 1 << 12,
+  // Pages keep their real size, so this is scaled less.
+  MAX_COMMIT_RESERVE_BYTES: 1 << 17,
 };
-/** A transaction writes about this much, so that runs with small values stay fast. */
-const BATCH_BYTES = 10_000;
-/** An upper bound on what a record adds to its value here. */
+/** The guide's smallest memory limit, and what an empty member uses, at the same scale. */
+const MIN_MEMORY_BYTES = 2 ** 28 / 256;
+const BASE_MEMORY_BYTES = 60e6 / 256;
+const KEY_MEMORY_BYTES = 75;
+/** The initial size of the key index's hash table, which is not scaled. */
+const EMPTY_TABLE_BYTES = 1 << 16;
+const MAX_TXN_PUTS = 100;
+/** An upper bound on what a record adds to its value and to the padding of its key. */
 const RECORD_OVERHEAD_BYTES = 48;
+/** The errors for a lack of quota, disk space or memory. */
+const SHORTAGE_ERROR = /space exceeded|no space left|not enough memory/;
 const WINDOW_MS = 300_000;
 /** Covers an election, and the timeout of a request to the alarm's member. */
 const DISARM_WITHIN_MS = 10_000;
@@ -78,11 +96,22 @@ export interface SpacePlan {
   readonly valueBytes: readonly number[];
   readonly pattern: "hot key" | "scattered" | "queue" | "leases";
   readonly retention: AutoCompaction | undefined;
+  /** What is added to the length of every key. */
+  readonly keyPaddingBytes: number;
+  /** The fraction of the writes that create keys with new names, and delete the previous ones. */
+  readonly deleteRatio: number;
+  /** The number of concurrent transactions, and about how much each writes. */
   readonly writers: number;
+  readonly batchBytes: number;
+  /** The memory limit as a multiple of the smallest that the guide allows. */
+  readonly memoryFactor: number;
   readonly pauseMs: number;
   readonly hasFaults: boolean;
-  /** The last member's disk: too small for the default quota, or filled by another program. */
-  readonly disk: "ample" | "small" | "filled";
+  /** The last member's disk: too small for the default quota, or always nearly full. */
+  readonly disk: "ample" | "small" | "low";
+  /** The members whose disks another program fills for a while, and the space that it leaves. */
+  readonly filledMembers: readonly number[];
+  readonly leftBytes: number;
   /** What happens to the member that raises NOSPACE. */
   readonly overfill: "never" | "stays up" | "stays down" | "returns";
 }
@@ -90,11 +119,29 @@ export interface SpacePlan {
 function drawPlan(seed: number): SpacePlan {
   const random = new SimRandom(seed).fork("plan");
   const sizes = [50, 300, 1000, 1000, 1400, 2100, 2100, 3000, 4200, 4200, 9000, 20_000];
-  const disk = random.pick(["ample", "ample", "ample", "ample", "small", "filled"] as const);
+  const disk = random.pick(["ample", "ample", "ample", "ample", "small", "low"] as const);
   const highRatio = random.oneIn(3) ? 0.89 : random.between(0.1, 0.89);
+  const size = random.pick([1, 1, 3, 3, 3]);
+  const memoryFactor = random.pick([1, 1, 2, Infinity, Infinity, Infinity]);
+  const [writers, batchBytes] = random.pick([
+    [1, 10_000],
+    [1, 40_000],
+    [4, 10_000],
+    [4, 10_000],
+    [3, 40_000],
+    [16, 4000],
+  ] as const);
+  const fillings = size === 1 ? [[], [1]] : [[], [], [1], [2], [3], [1, 2], [1, 2, 3]];
   return {
-    size: random.pick([1, 1, 3, 3, 3]),
-    liveRatio: disk === "ample" ? highRatio : random.between(0.05, 0.3),
+    size,
+    liveRatio: disk === "ample" && memoryFactor > 1 ? highRatio : random.between(0.05, 0.3),
+    keyPaddingBytes: random.pick([0, 0, 200, 900, 2000]),
+    deleteRatio: random.pick([0, 0, 0.3, 1]),
+    writers,
+    batchBytes,
+    memoryFactor,
+    filledMembers: disk === "low" ? [] : random.pick(fillings),
+    leftBytes: random.pick([0, 0.3, 1.5]) * SEGMENT_BYTES,
     valueBytes: Array.from({ length: random.pick([1, 1, 3]) }, () => random.pick(sizes)),
     pattern: random.pick(["hot key", "scattered", "scattered", "queue", "leases"] as const),
     retention: random.pick<AutoCompaction | undefined>([
@@ -103,7 +150,6 @@ function drawPlan(seed: number): SpacePlan {
       { mode: "periodic", periodMs: random.pick([20_000, 86_400_000]) },
       { mode: "revision", retention: random.pick([10, 10_000]) },
     ]),
-    writers: random.pick([1, 4]),
     pauseMs: random.pick([2, 2, 2, 20, 20, 20, 200, 200, 2500]),
     hasFaults: !random.oneIn(4),
     disk,
@@ -127,6 +173,7 @@ export function simulateSpace(seed: number, plan: SpacePlan = drawPlan(seed)): v
 /** The keys that one transaction creates. Rewriting them does not change the live size. */
 interface Group {
   readonly prefix: string;
+  readonly padding: string;
   readonly count: number;
   readonly value: Uint8Array;
   lease: bigint;
@@ -142,10 +189,15 @@ class SpaceSimulation {
   readonly #reads: { member: Member; revision: number; atMs: number }[] = [];
   #watcher: { member: Member; sink: FakeWatchSink } | undefined;
   #mayBeFull = false;
+  /** The members whose disks are full now. */
+  #filled: readonly number[] = [];
+  #memoryLimitBytes = Infinity;
   #sequence = 0;
   #endFault: (() => void) | undefined;
   /** The usage at the last two evictions. */
   #peakBytes: [number, number] = [0, 0];
+  /** The same for the memory of history. */
+  #peakMemoryBytes: [number, number] = [0, 0];
 
   constructor(seed: number, plan: SpacePlan) {
     this.#plan = plan;
@@ -153,6 +205,16 @@ class SpaceSimulation {
     const cluster = TestCluster.started({
       seed,
       size: plan.size,
+      depsFor: (node) => ({
+        memory: {
+          read: () => {
+            const usedBytes = memoryOf(node.member);
+            const limitBytes = Math.min(this.#memoryLimitBytes, 1e12);
+            return { usedBytes, limitBytes, heapUsedBytes: 0, heapLimitBytes: 1e12 };
+          },
+          collectGarbage: () => {},
+        },
+      }),
       options: {
         autoMaintenance: "on",
         quotaBackendBytes: plan.disk === "small" ? 8 * QUOTA_BYTES : QUOTA_BYTES,
@@ -168,7 +230,7 @@ class SpaceSimulation {
       if (node.member !== undefined) this.#onApplied(node.member);
     };
     const disk = cluster.diskOf(plan.size);
-    if (plan.disk === "filled") disk.availableBytes = 1.5 * SEGMENT_BYTES;
+    if (plan.disk === "low") disk.availableBytes = 3 * SEGMENT_BYTES;
     if (plan.disk !== "small") return;
     // A member that was away must have space for all the history that its peers have kept.
     for (const { machine } of plan.hasFaults ? cluster.nodes : cluster.nodes.slice(-1)) {
@@ -177,9 +239,11 @@ class SpaceSimulation {
   }
 
   run(): void {
-    const { liveRatio, disk, overfill } = this.#plan;
+    const { liveRatio, disk, overfill, memoryFactor, filledMembers } = this.#plan;
     this.#load();
     this.#churn(disk === "small" ? 4 : 0.5 + 1.5 * (1 - liveRatio));
+    if (memoryFactor === 1) this.#exhaustMemory();
+    if (filledMembers.length > 0) this.#fillDisks();
     if (overfill !== "never") this.#overfill();
     this.#rest();
   }
@@ -187,39 +251,58 @@ class SpaceSimulation {
   // --- Clients and faults
 
   #load(): void {
-    const { liveRatio, valueBytes } = this.#plan;
-    for (let leftBytes = liveRatio * QUOTA_BYTES; ; ) {
-      const value = new Uint8Array(this.#random.pick(valueBytes));
-      const recordBytes = value.length + RECORD_OVERHEAD_BYTES;
-      const count = Math.max(1, Math.floor(BATCH_BYTES / recordBytes));
-      leftBytes -= count * recordBytes;
-      if (leftBytes < 0) return;
-      const group = { prefix: `/${this.#groups.length}/`, count, value, lease: 0n };
-      this.#groups.push(group);
-      assert.equal(
-        this.#await(this.#txn(this.#cluster.leader!, putsOf(group, 0))).error,
-        undefined,
-      );
+    const { liveRatio, valueBytes, deleteRatio, writers, batchBytes, memoryFactor } = this.#plan;
+    // Each writer can leave a batch of temporary keys.
+    const temporaryCount = deleteRatio > 0 ? writers : 0;
+    const maxBytes = 0.89 * QUOTA_BYTES - temporaryCount * Math.max(batchBytes, ...valueBytes);
+    const groups = this.#groups;
+    for (let leftBytes = Math.min(liveRatio * QUOTA_BYTES, maxBytes); ; ) {
+      const group = this.#newGroup(`/${groups.length}/`, this.#random.pick(valueBytes));
+      leftBytes -= group.count * this.#recordBytesOf(group.value.length);
+      if (leftBytes < 0 && groups.length > 0) break;
+      groups.push(group);
+      const { error } = this.#await(this.#txn(this.#cluster.leader!, putsOf(group, 0)));
+      assert.equal(error, undefined);
+      if (this.#plan.disk === "low") this.#pause();
     }
+    const keyCount = groups.reduce(
+      (sum, { count }) => sum + count,
+      temporaryCount * groups[0]!.count,
+    );
+    const keyBytes = keyCount * (KEY_MEMORY_BYTES + 10 + this.#plan.keyPaddingBytes);
+    this.#memoryLimitBytes =
+      memoryFactor * Math.max(MIN_MEMORY_BYTES, 2 * (BASE_MEMORY_BYTES + keyBytes));
+    // A real limit is there from the start, whereas this one must first be measured.
+    if (memoryFactor < Infinity) this.#cluster.world.runFor(10_000);
+  }
+
+  #newGroup(prefix: string, valueBytes: number): Group {
+    const { batchBytes, keyPaddingBytes } = this.#plan;
+    const fitting = Math.floor(batchBytes / this.#recordBytesOf(valueBytes));
+    const count = Math.max(1, Math.min(MAX_TXN_PUTS, fitting));
+    const padding = "x".repeat(keyPaddingBytes);
+    return { prefix, padding, count, value: new Uint8Array(valueBytes), lease: 0n };
+  }
+
+  #recordBytesOf(valueBytes: number): number {
+    return valueBytes + this.#plan.keyPaddingBytes + RECORD_OVERHEAD_BYTES;
   }
 
   /** Writes about `quotas` times the quota. */
   #churn(quotas: number): void {
     const cluster = this.#cluster;
-    const { writers, hasFaults, disk } = this.#plan;
-    // The disk is scaled down and time is not, so a faster pace would mean gigabytes per second.
-    const pauseMs = Math.max(this.#plan.pauseMs, disk === "small" ? 30 * writers : 0);
-    const rounds = (quotas * QUOTA_BYTES) / BATCH_BYTES / writers;
+    const { writers, hasFaults } = this.#plan;
+    const rounds = (quotas * QUOTA_BYTES) / this.#roundBytes;
     for (let round = 0; round < rounds; round++) {
       if (hasFaults && this.#random.oneIn(Math.ceil(rounds / 6))) this.#toggleFault();
       const calls = Array.from({ length: writers }, () => this.#write(this.#pickMember()));
       for (const call of calls) {
-        const { error } = this.#await(call);
-        const isAllowed = hasFaults ? error !== Errors.NoSpace : call.response !== undefined;
-        require(isAllowed, "2: no write fails for space", () => `${error?.message}`);
+        const message = `${this.#await(call).error?.message}`;
+        const isAllowed = hasFaults ? !SHORTAGE_ERROR.test(message) : isServed(call);
+        require(isAllowed, "2: no write fails for space or memory", () => message);
       }
       if (this.#random.oneIn(8)) this.#readAndWatch(this.#pickMember());
-      cluster.world.runFor(pauseMs);
+      this.#pause();
       const volume = cluster.diskOf(cluster.size);
       require(volume.freeBytes() > 0, "5: history does not fill the disk", () =>
         [...volume.contentsOf("/data")]
@@ -230,6 +313,19 @@ class SpaceSimulation {
     this.#watcher?.sink.drain();
     cluster.world.runFor(15_000);
     assert.ok(cluster.awaitReady() && cluster.awaitApplied());
+  }
+
+  /** About how much all writers together write at a time. */
+  get #roundBytes(): number {
+    const { writers, batchBytes, valueBytes } = this.#plan;
+    return writers * Math.max(batchBytes, ...valueBytes);
+  }
+
+  /** Space is scaled down and time is not, so a faster pace would mean gigabytes per second. */
+  #pause(): void {
+    const { pauseMs, disk, memoryFactor } = this.#plan;
+    const isTight = disk !== "ample" || memoryFactor < Infinity || this.#filled.length > 0;
+    this.#cluster.world.runFor(Math.max(pauseMs, isTight ? 0.003 * this.#roundBytes : 0));
   }
 
   /** Clients mostly move away from a member that is out of touch. */
@@ -245,16 +341,22 @@ class SpaceSimulation {
     const groups = this.#groups;
     const sequence = ++this.#sequence;
     const group = groups[sequence % groups.length]!;
+    if (this.#random.between(0, 1) < this.#plan.deleteRatio) {
+      const prefix = `/t/${`${sequence}`.padStart(5, "0")}/`;
+      const requestDeleteRange = { key: Buffer.from("/t/"), rangeEnd: Buffer.from(prefix) };
+      const puts = putsOf({ ...groups[0]!, prefix, lease: 0n }, 0);
+      return this.#txn(member, [{ requestDeleteRange }, ...puts]);
+    }
     switch (this.#plan.pattern) {
       case "hot key":
         return this.#txn(member, putsOf(groups[0]!, 0));
       case "scattered": {
         const puts = new Map<string, RequestOpInit>();
-        for (let bytes = 0; bytes < BATCH_BYTES; ) {
-          const { prefix, count, value } = this.#random.pick(groups);
-          const key = `${prefix}0${this.#random.below(count)}`;
+        for (let bytes = 0; bytes < this.#plan.batchBytes && puts.size < MAX_TXN_PUTS; ) {
+          const { prefix, padding, count, value } = this.#random.pick(groups);
+          const key = `${prefix}0${this.#random.below(count)}${padding}`;
           puts.set(key, { requestPut: { key: Buffer.from(key), value } });
-          bytes += value.length + RECORD_OVERHEAD_BYTES;
+          bytes += this.#recordBytesOf(value.length);
         }
         return this.#txn(member, [...puts.values()]);
       }
@@ -355,6 +457,99 @@ class SpaceSimulation {
     };
   }
 
+  /** Adds long keys until one is rejected, and then deletes them. */
+  #exhaustMemory(): void {
+    const ledger = this.#ledger;
+    const member = this.#pickMember();
+    const keys: string[] = [];
+    const addKey = (): string | undefined => {
+      keys.push(`/long/${keys.length}/`);
+      const requestPut = { key: Buffer.from(keys.at(-1)!.padEnd(8000, "x")) };
+      this.#cluster.world.runFor(25);
+      const call = this.#await(this.#txn(member, [{ requestPut }]));
+      return call.response === undefined ? `${call.error?.message}` : undefined;
+    };
+    let error: string | undefined;
+    while (error === undefined && ledger.liveBytes < 0.85 * QUOTA_BYTES) error = addKey();
+    const { historyMemoryBytes } = ledger;
+    // The ledger does not know which prefixes are shared, so it overestimates.
+    const isJustified =
+      error === undefined ||
+      (/not enough memory/.test(error) && historyMemoryBytes < 0.05 * this.#memoryLimitBytes);
+    require(isJustified, "2: compaction comes before rejection", () => {
+      return `${error}, with ${historyMemoryBytes} bytes of history in memory`;
+    });
+    for (const key of keys) assert.ok(this.#await(this.#txn(member, [deletionOf(key)])).response);
+    error = addKey();
+    require(error === undefined, "2: deleting keys ends the rejections", () => `${error}`);
+    assert.ok(this.#await(this.#txn(member, [deletionOf("/long/")])).response);
+    this.#churn(0.3);
+  }
+
+  /** Lets another program fill some disks while clients write, and then frees them. */
+  #fillDisks(): void {
+    const cluster = this.#cluster;
+    const { filledMembers, leftBytes, writers } = this.#plan;
+    const hasQuorum = filledMembers.length < cluster.size / 2;
+    const capacities = filledMembers.map((at) => {
+      const disk = cluster.diskOf(at);
+      const { capacityBytes } = disk;
+      disk.capacityBytes = 1e12;
+      disk.capacityBytes = Math.min(capacityBytes, 1e12 - disk.freeBytes() + leftBytes);
+      return capacityBytes;
+    });
+    this.#filled = filledMembers;
+    // Leaves of several pages need free pages that are adjacent, which the member cannot count on.
+    const hasLargeLeaves = this.#recordBytesOf(Math.max(...this.#plan.valueBytes)) > 2000;
+    const mayExit = cluster.size > 1 || hasLargeLeaves;
+    let exitedAtMs = Number.NEGATIVE_INFINITY;
+    const { onFatal } = cluster;
+    cluster.onFatal = (at, error) => {
+      const isAllowed = mayExit && filledMembers.includes(at) && /ENOSPC/.test(error.message);
+      require(isAllowed, "5: a single member outlasts its full disk", () => `${error}`);
+      if (this.#watcher?.member === cluster.node(at).member) this.#watcher = undefined;
+      exitedAtMs = cluster.world.nowMs;
+      cluster.kill(at);
+    };
+    // A member measures its disk every 10 s.
+    if (cluster.size === 1) cluster.world.runFor(10_000);
+    let rejectedRounds = 0;
+    for (let bytes = 0; bytes < QUOTA_BYTES && rejectedRounds < 3; bytes += this.#roundBytes) {
+      if (cluster.running.length < cluster.size / 2) break;
+      const beganMs = cluster.world.nowMs;
+      const calls: FakeUnary[] = [];
+      while (calls.length < writers && cluster.running.length > 0)
+        calls.push(this.#write(this.#pickMember()));
+      const failed = calls.filter((call) => !isServed(this.#await(call)));
+      const message = failed.map(({ error }) => error?.message).join();
+      // Requests are lost with a member that exits, and during the election that may follow.
+      const isExcused = exitedAtMs > beganMs - DISARM_WITHIN_MS && !SHORTAGE_ERROR.test(message);
+      const isAllowed = failed.length === 0 || isExcused || !hasQuorum;
+      require(isAllowed, "5: a full disk does not stop the other members", () => message);
+      if (failed.length > 0 && !hasQuorum) rejectedRounds++;
+      this.#pause();
+    }
+    if (!mayExit) {
+      const key = Buffer.from(`/0/00${this.#groups[0]!.padding}`);
+      const range = encodeRangeRequest({ key });
+      const calls = [
+        this.#await(this.#txn(cluster.member(1), [{ requestDeleteRange: { key } }])),
+        this.#await(cluster.api(1).call(Paths.KV.Range, range)),
+      ];
+      require(calls.every(isServed), "5: a single member serves reads and deletes", () => "");
+    }
+    for (const [index, at] of filledMembers.entries()) {
+      cluster.diskOf(at).capacityBytes = capacities[index]!;
+      if (!cluster.node(at).isRunning) cluster.start(at);
+    }
+    // A member reports its last measurement to its peers every 10 s.
+    cluster.world.runFor(25_000);
+    assert.ok(cluster.awaitReady() && cluster.awaitApplied());
+    cluster.onFatal = onFatal;
+    this.#filled = [];
+    this.#churn(0.3);
+  }
+
   /** Adds keys until a write is rejected, and then deletes them, as `status` advises. */
   #overfill(): void {
     const cluster = this.#cluster;
@@ -396,6 +591,10 @@ class SpaceSimulation {
     const liveBytes = spaceUsage.total(Column.LiveBytes);
     const isSame = liveBytes === ledger.revisions[currentRevision]!.liveBytes;
     require(isSame, "1: usage is the same on every member", () => `${liveBytes}`);
+    const usedBytes = memoryOf(member);
+    require(usedBytes < this.#memoryLimitBytes, "5: history does not fill the memory", () => {
+      return `${usedBytes} of ${this.#memoryLimitBytes} bytes`;
+    });
     if (member === this.#cluster.leader && currentRevision === ledger.revision) {
       const isAllowed = this.#mayBeFull || member.state.alarms.count === 0;
       require(isAllowed, "2: no alarm is raised", () => `${liveBytes} bytes are live`);
@@ -435,24 +634,36 @@ class SpaceSimulation {
     const { liveBytes, historyBytes } = ledger;
     const describe = (): string =>
       `${ledger.freedBy(revision)} of ${historyBytes} bytes of history, with ${liveBytes} live`;
+    // Without a quorum that has disk space, any history may have to go.
+    if (this.#filled.length > this.#cluster.size / 2) return;
     // A single revision cannot be split.
     require(ledger.freedBy(revision - 1) <=
       0.55 * historyBytes, "4: at most half is given up", describe);
     // Two members can decide at the same time, and the second then sees less than it had measured.
-    const usedBytes = this.#plan.disk === "ample" ? liveBytes + historyBytes : historyBytes;
-    const minBytes = this.#plan.disk === "ample" ? 0.85 * QUOTA_BYTES : 0.4 * SEGMENT_BYTES;
-    const peakBytes = Math.max(usedBytes, ...this.#peakBytes);
-    require(peakBytes >= minBytes, "4, 5: needed history is kept while it fits", describe);
+    const isAmple = this.#plan.disk === "ample" && this.#filled.length === 0;
+    const usedBytes = isAmple ? liveBytes + historyBytes : historyBytes;
+    const minBytes = isAmple ? 0.85 * QUOTA_BYTES : 0.4 * SEGMENT_BYTES;
+    const { historyMemoryBytes } = ledger;
+    const isFull =
+      Math.max(usedBytes, ...this.#peakBytes) >= minBytes ||
+      liveBytes + historyBytes >= 0.85 * QUOTA_BYTES ||
+      Math.max(historyMemoryBytes, ...this.#peakMemoryBytes) >= 0.02 * this.#memoryLimitBytes;
+    require(isFull, "4, 5: needed history is kept while it fits", describe);
+    this.#peakMemoryBytes = [this.#peakMemoryBytes[1], historyMemoryBytes];
     this.#peakBytes = [this.#peakBytes[1], usedBytes];
   }
 
   #rest(): void {
     const cluster = this.#cluster;
     const ledger = this.#ledger;
+    // A nearly full disk prevents repacking.
+    cluster.diskOf(cluster.size).availableBytes = Infinity;
+    // Gaps that are too short for a leaf stay empty, which matters in a file this small.
+    const gapBytes = 8 * this.#recordBytesOf(Math.max(...this.#plan.valueBytes));
     const isAtRest = ({ backend, state }: Member): boolean => {
       const { quotaBytes } = state.quota;
       const usedBytes = ledger.liveBytes + ledger.historyBytes;
-      const mustFit = ledger.etcdFileBytes + FILE_HEADROOM_BYTES <= quotaBytes;
+      const mustFit = ledger.etcdFileBytes + FILE_HEADROOM_BYTES + gapBytes <= quotaBytes;
       const maxBytes = MAX_FILE_MULTIPLE * usedBytes + quotaBytes / 100 + FILE_HEADROOM_BYTES;
       const isSmall = backend.sizeBytes <= Math.min(maxBytes, mustFit ? quotaBytes : Infinity);
       return isSmall && state.mvcc.spaceUsage.recordBytes === usedBytes;
@@ -485,9 +696,25 @@ class SpaceSimulation {
   }
 }
 
-function putsOf({ prefix, count, value, lease }: Group, generation: number): RequestOpInit[] {
+/** The memory of a simulated process: a constant, plus what its key index has allocated. */
+function memoryOf(member: Member | undefined): number {
+  if (member === undefined) return BASE_MEMORY_BYTES;
+  const { indexBytes, index, spaceUsage } = member.mvcc;
+  const fixedBytes = spaceUsage.tree.counters.byteLength + EMPTY_TABLE_BYTES;
+  return BASE_MEMORY_BYTES + indexBytes + index.longKeyBytes - fixedBytes;
+}
+
+/** A writer can revoke the lease that another one is about to use. */
+function isServed({ response, error }: FakeUnary): boolean {
+  return response !== undefined || error === Errors.LeaseNotFound;
+}
+
+function putsOf(
+  { prefix, padding, count, value, lease }: Group,
+  generation: number,
+): RequestOpInit[] {
   return Array.from({ length: count }, (_, at) => ({
-    requestPut: { key: Buffer.from(`${prefix}${generation}${at}`), value, lease },
+    requestPut: { key: Buffer.from(`${prefix}${generation}${at}${padding}`), value, lease },
   }));
 }
 
