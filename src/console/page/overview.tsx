@@ -125,7 +125,6 @@ function reachableMembers({ members = [] }: HealthReport): MemberHealth[] {
   return members.filter(({ reachable }) => reachable);
 }
 
-/** Shows a resource on the member where it is closest to its limit. */
 function QuotaTile({ health }: { readonly health: HealthReport }) {
   const reports = reachableMembers(health).map(({ report }) => report);
   const resources = reports.flatMap((report) => report?.resources ?? []);
@@ -137,6 +136,7 @@ function QuotaTile({ health }: { readonly health: HealthReport }) {
   return <ResourceTile health={health} kind="backend-quota" label="Live data" note={note} />;
 }
 
+/** Shows a resource on the member where it is closest to its limit. */
 function ResourceTile(props: {
   readonly note?: string;
   readonly health: HealthReport;
