@@ -43,6 +43,11 @@ export function isMediaError(error: unknown): error is Error {
   return code === "EIO" && syscall === "read";
 }
 
+/** Reports whether an operation has failed for lack of disk space or inodes. */
+export function isDiskFullError(error: unknown): boolean {
+  return error instanceof Error && (error as NodeJS.ErrnoException).code === "ENOSPC";
+}
+
 /** Formats an error: `open x.db: no such file or directory` */
 export function fileErrorText(operation: string, path: string, error: unknown): string {
   return `${operation} ${path}: ${systemErrorText(error) ?? (error as Error).message}`;

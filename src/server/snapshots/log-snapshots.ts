@@ -15,6 +15,7 @@
 // compacted down to a short tail for followers that are slightly behind.
 
 import { assert } from "../../base/assert.ts";
+import { isDiskFullError } from "../../base/file-error.ts";
 import type { Steps } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
@@ -219,7 +220,15 @@ export class LogSnapshots {
       `${index} > ${durableAppliedIndex}`,
     );
     const beganMs = clock.monotonicMs();
-    yield* finish((done) => dataDir.saveSnapshot(snapshot, membership, done));
+    const error = yield* attempt(
+      finish((done) => dataDir.saveSnapshot(snapshot, membership, done)),
+    );
+    if (isDiskFullError(error)) {
+      // Nothing refers to the file yet. Without it, the WAL is only kept until the next snapshot.
+      log.warn("skipped a snapshot, because the disk is full", { "snapshot-index": index, error });
+      return;
+    }
+    if (error instanceof Error) throw error;
     const tookSeconds = (clock.monotonicMs() - beganMs) / 1000;
     metrics.snapSaveTotalSeconds.observe(tookSeconds);
     metrics.snapFsyncSeconds.observe(tookSeconds);

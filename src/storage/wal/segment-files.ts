@@ -85,10 +85,12 @@ export class SegmentFiles {
     return this.#segmentBytes;
   }
 
-  /** How much more can be written without any free disk space. It makes a system call. */
+  /**
+   * How much more can be written without any free disk space. It makes a system call. The next
+   * segment does not count, because the write that fills this one extends it.
+   */
   get reservedBytes(): number {
-    const nextBytes = this.#next?.isAllocated ? this.#segmentBytes : 0;
-    return Math.max(0, this.#file.allocatedBytes() - this.#offset) + nextBytes;
+    return Math.max(0, this.#file.allocatedBytes() - this.#offset);
   }
 
   /** Writes after the last record. Call `advance` on success. */
@@ -343,11 +345,6 @@ class SegmentPreallocator {
     this.path = options.path;
     this.#sizeBytes = options.sizeBytes;
     this.#durable = options.durable;
-  }
-
-  /** True if `prepare` has succeeded. */
-  get isAllocated(): boolean {
-    return this.#file !== undefined;
   }
 
   /**
