@@ -75,8 +75,8 @@ const WINDOW_MS = 300_000;
 const DISARM_WITHIN_MS = 10_000;
 const REST_MS = 3600_000;
 const MAX_FILE_MULTIPLE = 3.5;
-/** The free pages that a file keeps for its next commits. */
-const FILE_HEADROOM_BYTES = 100_000;
+/** The free pages that a file keeps for its next commits, and as many for moving large leaves. */
+const FILE_HEADROOM_BYTES = 140_000;
 
 const FAULTS = [
   "crash",
