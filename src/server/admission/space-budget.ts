@@ -53,6 +53,11 @@ const PAGE_FACTOR = 2;
  */
 const MIN_COMMIT_RESERVE_BYTES = 64 << 10;
 const MAX_COMMIT_RESERVE_BYTES = 4 << 20;
+/**
+ * A leaf grows beyond a page to hold up to this many records.
+ * @fixed It follows from bbolt's rule for splitting leaves.
+ */
+const LARGE_LEAF_RECORDS = 4;
 /** The fraction of a segment that puts must leave in the WAL, for about 10,000 deletes. */
 const LOG_RESERVE_RATIO = 1 / 64;
 /** How long a write may wait for space. etcdctl times out after five seconds. */
@@ -120,6 +125,8 @@ export class SpaceBudget {
   readonly #segmentBytes: number;
   /** The disk space that live data and the WAL leave. */
   #usableDiskBytes = Number.POSITIVE_INFINITY;
+  /** How large the pages in use can get. */
+  #maxFileBytes = Number.POSITIVE_INFINITY;
   #ownDisk = UNLIMITED;
   #quorumDisk = UNLIMITED;
   /** The reserve for commits, when the disk last had space for all of it. */
@@ -147,9 +154,9 @@ export class SpaceBudget {
     const reservedBytes = Math.max(1, missingSegments) * segmentBytes;
     // History that fills its pages poorly inflates this value, which tightens the budgets.
     const nonHistoryBytes = backend.sizeInUseBytes + backend.uncommittedBytes - historyBytes;
-    const maxFileBytes = backend.allocatedBytes + freeBytes - backend.pinnedBytes;
-    this.#usableDiskBytes = maxFileBytes - nonHistoryBytes - reservedBytes;
-    this.#measureCapacity(maxFileBytes, wal.reservedBytes + walFreeBytes);
+    this.#maxFileBytes = backend.allocatedBytes + freeBytes - backend.pinnedBytes;
+    this.#usableDiskBytes = this.#maxFileBytes - nonHistoryBytes - reservedBytes;
+    this.#measureCapacity(wal.reservedBytes + walFreeBytes);
 
     const isFileCounted = countsFile || peerStatus.anyPeerCountsFile;
     this.#fileBudgetBytes = isFileCounted
@@ -160,15 +167,15 @@ export class SpaceBudget {
       (isFileCounted && backend.sizeBytes > quotaBytes);
   }
 
-  /** The arguments are how large the pages in use can get, and how much the WAL can still take. */
-  #measureCapacity(maxFileBytes: number, logBytes: number): void {
+  /** `logBytes` is how much the WAL can still take. */
+  #measureCapacity(logBytes: number): void {
     const { state, backend, peerStatus } = this.#deps;
     const { historyBytes, historyRecords } = state.mvcc.spaceUsage;
     const { sizeInUseBytes, uncommittedBytes } = backend;
     const commitBytes =
       MIN_COMMIT_RESERVE_BYTES +
       Math.min(MAX_COMMIT_RESERVE_BYTES, sizeInUseBytes, DEFAULT_PAGE_SIZE * historyRecords);
-    const spareBytes = maxFileBytes - sizeInUseBytes;
+    const spareBytes = this.#maxFileBytes - sizeInUseBytes;
     if (spareBytes >= commitBytes) this.#keptReserveBytes = commitBytes;
     // Deletes raise the reserve after puts have stopped, and must still lead to a compaction.
     this.canCompact = spareBytes >= Math.min(commitBytes, this.#keptReserveBytes) / 2;
@@ -199,6 +206,20 @@ export class SpaceBudget {
       diskBudgetBytes: Number.isFinite(historyBytes) ? Math.ceil(historyBytes) : 0,
       diskFull: headroomBytes <= 0,
     };
+  }
+
+  /**
+   * How many records one commit of a compaction may delete, at least 1. A commit needs new pages
+   * for those that it changes, and frees the old ones only afterward.
+   */
+  get maxDeletionsPerCommit(): number {
+    const { sizeInUseBytes, uncommittedBytes } = this.#deps.backend;
+    const { historyBytes, historyRecords } = this.#deps.state.mvcc.spaceUsage;
+    const spareBytes = this.#maxFileBytes - sizeInUseBytes - PAGE_FACTOR * uncommittedBytes;
+    const recordBytes = historyBytes / Math.max(1, historyRecords);
+    const leafBytes = DEFAULT_PAGE_SIZE + LARGE_LEAF_RECORDS * recordBytes;
+    // A deletion rewrites its leaf, and a neighbor if the two are merged.
+    return Math.max(1, Math.floor(spareBytes / (2 * leafBytes)));
   }
 
   /** True if writes may be waiting for a compaction, or for the next measurement. */

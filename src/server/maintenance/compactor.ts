@@ -77,7 +77,7 @@ interface CompactorDeps {
   readonly state: Pick<State, "alarms" | "compaction" | "mvcc">;
   readonly backend: Backend;
   readonly debtAllowanceBytes: number;
-  readonly budget: Pick<SpaceBudget, "tightest" | "pressure">;
+  readonly budget: Pick<SpaceBudget, "tightest" | "pressure" | "maxDeletionsPerCommit">;
   /** Reports whether writes are waiting for the space that compaction frees. */
   readonly hasWaitingWrites: () => boolean;
 }
@@ -93,6 +93,8 @@ export class Compactor {
   #commitAtBytes = 0;
   /** `Backend.writtenBytes` when the last commit that the compactor requested had ended. */
   #writtenAtCommitBytes = 0;
+  /** `Compaction.deletedTotal` at the same time. */
+  #deletedAtCommitCount = 0;
   /** The processed fraction of the current batch (--compaction-batch-limit). */
   #batchProgress = 0;
   #debtBytes = 0;
@@ -236,7 +238,7 @@ export class Compactor {
       this.#setAccruesDebt(job.phase !== "hash" || job !== compaction.lastScheduled);
       const stepBeganMs = clock.monotonicMs();
       const { deletedBytes } = compaction;
-      const result = compaction.step();
+      const result = compaction.step(Math.max(1, this.#remainingDeletions));
       const tookMs = clock.monotonicMs() - stepBeganMs;
       if (result === "blocked") yield* this.#awaitReaders(job);
       else if (result === "index") {
@@ -283,15 +285,23 @@ export class Compactor {
     } while (!job.isDone && state.compaction.isBlockedByReader);
   }
 
+  /** How many more deletions the disk has space for until the next commit. It can be negative. */
+  get #remainingDeletions(): number {
+    const { state, budget } = this.#deps;
+    const uncommittedCount = state.compaction.deletedTotal - this.#deletedAtCommitCount;
+    return budget.maxDeletionsPerCommit - uncommittedCount;
+  }
+
   /**
-   * Commits if the backend is overloaded, or if too many deletions are uncommitted and no writes
-   * are waiting for space. Otherwise waits for the pages that the last step did not find in memory.
+   * Commits if the backend or the disk cannot take more deletions, or if many are uncommitted and
+   * no writes are waiting for space. Otherwise waits for the pages that the last step did not find
+   * in memory.
    */
   *#awaitBackend(): Task {
     const { state, backend, options, hasWaitingWrites } = this.#deps;
     const { deletedBytes } = state.compaction;
     const canContinue = deletedBytes < this.#commitAtBytes || hasWaitingWrites();
-    if (canContinue && !backend.isOverloaded) {
+    if (canContinue && !backend.isOverloaded && this.#remainingDeletions > 0) {
       yield* waitFor((resume) => backend.afterPrefetch(resume));
       return;
     }
@@ -301,6 +311,7 @@ export class Compactor {
     this.#commitAtBytes =
       deletedBytes + Math.max(MIN_COMMIT_BYTES, Math.min(maxBytes, neededBytes));
     this.#writtenAtCommitBytes = backend.writtenBytes;
+    this.#deletedAtCommitCount = state.compaction.deletedTotal;
   }
 
   /**

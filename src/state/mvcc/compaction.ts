@@ -239,8 +239,11 @@ export class Compaction {
     for (const job of this.#jobs.splice(0)) job.finish();
   }
 
-  /** Does up to 0.5 ms of work. The backend's commit adds to the cost of the deletions. */
-  step(): CompactionStep {
+  /**
+   * Does up to 0.5 ms of work, and deletes at most `maxDeletions` records. The backend's commit adds
+   * to the cost of the deletions.
+   */
+  step(maxDeletions: number = Number.POSITIVE_INFINITY): CompactionStep {
     const job = this.#jobs[0];
     this.#stepRecordCount = 0;
     if (job === undefined) return "idle";
@@ -257,7 +260,7 @@ export class Compaction {
         job.phase = "delete";
         return "index";
       case "delete":
-        if (this.#delete(job)) job.phase = "trim";
+        if (this.#delete(job, maxDeletions)) job.phase = "trim";
         return "records";
       case "trim":
         if (!this.#trim(revision)) return "index";
@@ -460,12 +463,12 @@ export class Compaction {
   }
 
   /** Deletes some of the collected records. Returns true when none remain. */
-  #delete(job: CompactionJob): boolean {
+  #delete(job: CompactionJob, maxDeletions: number): boolean {
     const { records, index, spaceUsage, tombstoneJournal } = this.#mvcc;
     const obsolete = this.#obsolete;
     const tombstones: Tombstone[] = [];
     // A large record counts as several records against this budget (`workUnitsOf`).
-    let remaining = Math.min(this.#keysPerStep, this.#batchLimit);
+    let remaining = Math.min(this.#keysPerStep, this.#batchLimit, maxDeletions);
     while (remaining > 0 && obsolete.count > 0) {
       obsolete.pop();
       const { main, sub, slot } = obsolete;
