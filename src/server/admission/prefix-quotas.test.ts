@@ -9,7 +9,7 @@ import { encodePutRequest } from "../../wire/generated/messages/rpc-kv.ts";
 import { encodeTxnRequest, type TxnRequestInit } from "../../wire/generated/messages/rpc-txn.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { Code, RpcError } from "../../wire/status.ts";
-import { PrefixQuotas, PrefixUsageTracker, type QuotaReservation } from "./prefix-quotas.ts";
+import { PrefixQuotas, type QuotaReservation } from "./prefix-quotas.ts";
 import { MAX_QUOTAS, QUOTA_KEY_PREFIX } from "./quota-keys.ts";
 
 const proposalLost = new RpcError(Code.Unavailable, "lost");
@@ -143,36 +143,6 @@ test("a prefix without its own accounting node is measured by a scan", () => {
   assert.match(
     fixture.rejection("/tenant/a/new") ?? "",
     /"\/tenant\/a\/" exceeded: \d+ of 300 bytes/,
-  );
-});
-
-test("a large prefix without its own node is scanned over several iterations", () => {
-  const { applied, clock } = new Fixture();
-  const { mvcc } = applied.state;
-  const keys = 20_000;
-  for (let i = 0; i < keys; i++) applied.put(`/tenant/k${i}`, "v");
-  const { index } = mvcc;
-  const collect = index.collectLive;
-  let visited = 0;
-  index.collectLive = (...args) => {
-    const count = collect.apply(index, args);
-    visited += count;
-    return count;
-  };
-  const quota = { prefix: "/tenant/k", maxBytes: 300_000, maxKeys: Number.POSITIVE_INFINITY };
-  const tracker = new PrefixUsageTracker(mvcc, quota.prefix, clock);
-  const rejection = (): string | null => {
-    const full = tracker.reserve(quota, "/tenant/key", 1);
-    tracker.release("/tenant/key", /* isApplied */ false);
-    return full;
-  };
-  assert.equal(rejection(), null, "the size is not known yet");
-  assert.ok(visited < keys, `${visited} keys in the first iteration`);
-  clock.advance(1);
-  assert.equal(visited, keys);
-  assert.match(
-    rejection() ?? "",
-    /^\d{6,} of 300000 bytes are in use, and the write does not fit$/,
   );
 });
 

@@ -13,7 +13,9 @@
 // may join and no event may be offered.
 
 import type { Mvcc } from "../mvcc/mvcc.ts";
-import { EventBatch, type EventSender, type PreviousRecordCache } from "./event-sender.ts";
+import { EventBatch } from "./event-batch.ts";
+import type { EventSender } from "./event-sender.ts";
+import type { PreviousRecordCache } from "./previous-record-cache.ts";
 import type { Watcher, WatchLimits } from "./watcher.ts";
 import { type WatcherGroup, WatcherIndex } from "./watcher-index.ts";
 

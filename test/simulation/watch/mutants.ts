@@ -3,8 +3,9 @@
 
 import { Mvcc } from "../../../src/state/mvcc/mvcc.ts";
 import { CatchUp } from "../../../src/state/watch/catch-up.ts";
-import { EventSender, PreviousRecordCache } from "../../../src/state/watch/event-sender.ts";
+import { EventSender } from "../../../src/state/watch/event-sender.ts";
 import { FanOut } from "../../../src/state/watch/fan-out.ts";
+import { PreviousRecordCache } from "../../../src/state/watch/previous-record-cache.ts";
 import { SyncedWatchers } from "../../../src/state/watch/synced-watchers.ts";
 import { WatchableStore } from "../../../src/state/watch/watchable-store.ts";
 import { WatchFlag } from "../../../src/state/watch/watcher.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { PreviousRecordCache } from "./event-sender.ts";
+import { PreviousRecordCache } from "./previous-record-cache.ts";
 
 /**
  * Adds 1000 records to the cache, and returns how many stay cached. Each group of `perArray`
