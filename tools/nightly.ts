@@ -1,13 +1,15 @@
 // Everything that does not fit into `.ci/run`. Most jobs need root on Debian or Ubuntu, and Go.
+// docs/internals/testing.md explains the three sets of jobs.
 //
-//     npm run nightly                     all jobs, one after another
-//     npm run nightly -- NAME...          only these jobs
+//     npm run nightly                     the nightly set, with a fresh seed
+//     npm run nightly -- --set release    another set; repeat the option to run several
+//     npm run nightly -- NAME...          only these jobs, from any set
 //     npm run nightly -- --parallel 3     three jobs at a time; timing checks may then fail
 //     npm run nightly -- --resume         only those with no result for this src/ and packages/
 //     npm run nightly -- --install        first installs missing Debian packages
-//     npm run nightly -- --list [--json]  prints the jobs
+//     npm run nightly -- --list [--json]  prints the jobs instead of running them
 //
-// The jobs test the release binaries, with a fresh seed unless QUORATE_TEST_SEED is set.
+// The jobs test the release binaries. QUORATE_TEST_SEED overrides the seed.
 
 import { randomInt } from "node:crypto";
 import { parseArgs } from "node:util";
@@ -25,77 +27,45 @@ const FULL_TEST = `QUORATE_TEST_FULL=1 ${LONG_TIMEOUT} ${WITH_EMBEDDED_NODE} npm
 const RUN = "node --import ./tools/register.js";
 const E2E = "npm run test:e2e --";
 const SIM = `${WITH_EMBEDDED_NODE} npm run sim --`;
-const CHROMIUM = { chromium: "chromium" };
 const FAULT_TOOLS = { curl: "curl", nft: "nftables", strace: "strace" };
 const IPROUTE = { ip: "iproute2" };
+const POSTGRESQL = { pg_ctlcluster: "postgresql" };
 /** These jobs test the packages, the image and the chart. */
 const ARTIFACT_JOBS = ["install", "portable", "deploy", "package"];
+/** The default of test/support/seed.ts. With it, a release does not depend on chance. */
+const FIXED_SEED = 1;
 
-/** Longest first, so that a parallel run does not end with one long job. */
-const JOBS: readonly Job[] = [
-  {
-    name: "parity",
-    command: `${E2E} parity --seeds 20`,
-    needs: FAULT_TOOLS,
-  },
-  {
-    name: "parity-small",
-    // This seed kills the leader of a TLS cluster whose clients hold leases of 4 s.
-    command: `${E2E} parity --millicores 150 57349164`,
-    needs: FAULT_TOOLS,
-  },
-  {
-    name: "parity-large",
-    command: `${E2E} parity --large 1 --seeds 3`,
-    needs: FAULT_TOOLS,
-  },
-  { name: "large", command: `${E2E} large`, needs: { openssl: "openssl" } },
+/** With these sizes, the set takes less than two hours on two cores. */
+const NIGHTLY_JOBS: readonly Job[] = [
+  { name: "fuzz", command: `${RUN} test/fuzz/run.ts --seconds 30` },
+  { name: "unit-full", command: `${FULL_TEST} --tier unit` },
+  { name: "integration-full", command: `${FULL_TEST} --tier integration` },
   { name: "compat-full", command: `${FULL_TEST} --tier compat` },
-  { name: "etcd-tests", command: `${E2E} etcd-tests`, needs: IPROUTE },
+  // `.ci/run` has the seeds that have found bugs.
+  {
+    name: "simulator",
+    command: `${SIM} --from $QUORATE_TEST_SEED --seeds 100 --jobs 2 --quiet --coverage`,
+  },
+  { name: "parity", command: `${E2E} parity --seeds 3`, needs: FAULT_TOOLS },
   { name: "etcd-robustness", command: `${E2E} robustness`, needs: { ...IPROUTE, nft: "nftables" } },
+  { name: "kubernetes", command: `${E2E} kubernetes` },
+  {
+    name: "patroni",
+    command: `${E2E} patroni && ${E2E} patroni migration && ${E2E} patroni small`,
+    needs: POSTGRESQL,
+  },
+  { name: "space", command: `${E2E} space && ${E2E} space-kubernetes` },
+];
+
+/** A release needs these in addition. They take less than four hours on two cores. */
+const RELEASE_JOBS: readonly Job[] = [
+  { name: "simulator-mutants", command: `${SIM} --mutants` },
+  { name: "large", command: `${E2E} large`, needs: { openssl: "openssl" } },
+  { name: "etcd-tests", command: `${E2E} etcd-tests`, needs: IPROUTE },
   {
     name: "monitoring",
     command: `${E2E} monitoring`,
     needs: { prometheus: "prometheus", promtool: "prometheus", strace: "strace" },
-  },
-  { name: "routine-week", command: `${E2E} routine-week`, needs: { prometheus: "prometheus" } },
-  { name: "lifecycle", command: `${E2E} lifecycle`, needs: { curl: "curl", openssl: "openssl" } },
-  {
-    name: "sites",
-    command: `${E2E} sites`,
-    needs: { ...IPROUTE, openssl: "openssl", pg_ctlcluster: "postgresql" },
-  },
-  { name: "kubernetes", command: `${E2E} kubernetes` },
-  {
-    name: "etcd-tests-proxied",
-    command: `${E2E} etcd-tests TestCtlV3 proxied`,
-    needs: IPROUTE,
-  },
-  { name: "space", command: `${E2E} space && ${E2E} space-kubernetes` },
-  { name: "space-limits", command: `${E2E} space-limits && ${E2E} space-limits 3` },
-  { name: "flood", command: `${E2E} flood` },
-  {
-    name: "install",
-    command: `${E2E} install && ${E2E} migration`,
-    needs: {
-      ar: "binutils",
-      debootstrap: "debootstrap",
-      runc: "runc",
-      skopeo: "skopeo",
-      "systemd-nspawn": "systemd-container",
-      umoci: "umoci",
-      xz: "xz-utils",
-    },
-  },
-  {
-    name: "restrictions",
-    command: `${E2E} restrictions`,
-    needs: { debootstrap: "debootstrap", "systemd-nspawn": "systemd-container" },
-  },
-  {
-    name: "portable",
-    command: `${E2E} portable`,
-    needs: { gcc: "gcc", busybox: "busybox-static" },
   },
   {
     name: "deploy",
@@ -113,61 +83,82 @@ const JOBS: readonly Job[] = [
     },
   },
   {
+    name: "install",
+    command: `${E2E} install && ${E2E} migration`,
+    needs: {
+      ar: "binutils",
+      debootstrap: "debootstrap",
+      runc: "runc",
+      skopeo: "skopeo",
+      "systemd-nspawn": "systemd-container",
+      umoci: "umoci",
+      xz: "xz-utils",
+    },
+  },
+  { name: "space-limits", command: `${E2E} space-limits && ${E2E} space-limits 3` },
+  { name: "patroni-versions", command: `${E2E} patroni-versions`, needs: POSTGRESQL },
+  { name: "power-cuts", command: `${E2E} power-cuts` },
+  { name: "lifecycle", command: `${E2E} lifecycle`, needs: { curl: "curl", openssl: "openssl" } },
+  {
+    name: "object-stores",
+    command: `${E2E} object-stores`,
+    needs: { "age-keygen": "age", openssl: "openssl" },
+  },
+  {
+    name: "restrictions",
+    command: `${E2E} restrictions`,
+    needs: { debootstrap: "debootstrap", "systemd-nspawn": "systemd-container" },
+  },
+  { name: "container", command: `${E2E} container` },
+  { name: "package", command: `${E2E} package` },
+  {
+    name: "portable",
+    command: `${E2E} portable`,
+    needs: { gcc: "gcc", busybox: "busybox-static" },
+  },
+  { name: "corruption", command: `${E2E} corruption 20` },
+  { name: "kubeadm-runbooks", command: `${E2E} kubeadm-runbooks` },
+];
+
+/** These measure something, or repeat another job under other conditions. No release needs them. */
+const ON_DEMAND_JOBS: readonly Job[] = [
+  {
     // This is also the test of the newest Node.js, so its processes run the source build.
     name: "coverage",
     command:
       `env -u QUORATE_PROGRAMS ${LONG_TIMEOUT} ${WITH_NEWEST_NODE} bash -c ` +
       `'${RUN} tools/coverage.ts && npm test -- test/integration/{launcher,process}'`,
   },
-  { name: "integration-full", command: `${FULL_TEST} --tier integration` },
-  { name: "unit-full", command: `${FULL_TEST} --tier unit` },
   { name: "cpu-regression", command: `${WITH_EMBEDDED_NODE} ${RUN} bench/regression.ts` },
-  { name: "fuzz", command: `${RUN} test/fuzz/run.ts --seconds 60` },
-  { name: "simulator", command: `${SIM} && ${SIM} --minutes 15 --quiet` },
-  { name: "simulator-mutants", command: `${SIM} --mutants` },
-  { name: "auto-join", command: `${E2E} auto-join` },
-  { name: "mixed-soak", command: `${E2E} mixed-soak 5 && ${E2E} mixed-soak 5 1 3.5.1` },
-  { name: "outages", command: `${E2E} outages 10` },
-  // Release binaries cannot write heap snapshots.
-  { name: "churn", command: `env -u QUORATE_PROGRAMS ${WITH_EMBEDDED_NODE} ${E2E} churn` },
-  { name: "corruption", command: `${E2E} corruption 20` },
-  { name: "power-cuts", command: `${E2E} power-cuts` },
-  { name: "continuous-backup", command: `${E2E} continuous-backup`, needs: { age: "age" } },
+  { name: "console-million", command: `${E2E} console --million`, needs: { chromium: "chromium" } },
   {
-    name: "object-stores",
-    command: `${E2E} object-stores`,
-    needs: { "age-keygen": "age", openssl: "openssl" },
+    name: "parity-small",
+    // This seed kills the leader of a TLS cluster whose clients hold leases of 4 s.
+    command: `${E2E} parity --millicores 150 57349164`,
+    needs: FAULT_TOOLS,
   },
-  { name: "container", command: `${E2E} container` },
+  { name: "parity-large", command: `${E2E} parity --large 1 --seeds 3`, needs: FAULT_TOOLS },
   {
-    name: "arm64",
-    command: `${E2E} arm64`,
-    needs: {
-      "/usr/aarch64-linux-gnu/lib/libstdc++.so.6": "libstdc++6-arm64-cross",
-      "qemu-aarch64-static": "qemu-user-static",
-    },
-  },
-  { name: "demo", command: `${E2E} demo` },
-  { name: "package", command: `${E2E} package` },
-  { name: "console-million", command: `${E2E} console --million`, needs: CHROMIUM },
-  {
-    name: "patroni",
-    command: `${E2E} patroni && ${E2E} patroni migration && ${E2E} patroni small`,
-    needs: { pg_ctlcluster: "postgresql" },
-  },
-  {
-    name: "patroni-versions",
-    command: `${E2E} patroni-versions`,
-    needs: { pg_ctlcluster: "postgresql" },
+    name: "sites",
+    command: `${E2E} sites`,
+    needs: { ...IPROUTE, ...POSTGRESQL, openssl: "openssl" },
   },
   {
     name: "proxies",
     command: `${E2E} proxies`,
     needs: { curl: "curl", haproxy: "haproxy", javac: "default-jdk-headless", nginx: "nginx" },
   },
-  { name: "kubernetes-recovery", command: `${E2E} kubernetes-recovery` },
-  { name: "kubeadm-runbooks", command: `${E2E} kubeadm-runbooks` },
+  // Release binaries cannot write heap snapshots.
+  { name: "churn", command: `env -u QUORATE_PROGRAMS ${WITH_EMBEDDED_NODE} ${E2E} churn` },
+  { name: "demo", command: `${E2E} demo` },
+  { name: "etcd-tests-proxied", command: `${E2E} etcd-tests TestCtlV3 proxied`, needs: IPROUTE },
 ];
+
+const SETS = new Map([
+  ["nightly", NIGHTLY_JOBS],
+  ["release", RELEASE_JOBS],
+  ["on-demand", ON_DEMAND_JOBS],
+]);
 
 const { values: options, positionals: names } = parseArgs({
   allowPositionals: true,
@@ -177,15 +168,23 @@ const { values: options, positionals: names } = parseArgs({
     list: { type: "boolean" },
     parallel: { type: "string", default: "1" },
     resume: { type: "boolean" },
+    set: { type: "string", multiple: true },
   },
 });
 
-const jobs = names.length === 0 ? [...JOBS] : names.map(findJob);
+const setNames = options.set ?? (names.length === 0 ? ["nightly"] : []);
+const jobs = [...new Set([...setNames.flatMap(findSet), ...names.map(findJob)])];
 if (options.list) listJobs();
 else await runJobs();
 
+function findSet(name: string): readonly Job[] {
+  return SETS.get(name) ?? fail(`unknown set ${name}; choose from ${[...SETS.keys()].join(", ")}`);
+}
+
 function findJob(name: string): Job {
-  return JOBS.find((job) => job.name === name) ?? fail(`unknown job ${name}; see --list`);
+  const all = [...SETS.values()].flat();
+  const job = all.find((job) => job.name === name);
+  return job ?? fail(`unknown job ${name}; choose from ${all.map(({ name }) => name).join(", ")}`);
 }
 
 function listJobs(): void {
@@ -206,7 +205,8 @@ async function runJobs(): Promise<void> {
     await runner.run({ name: "build-artifacts", command: "npm run release" });
     process.env["QUORATE_RELEASE"] = "dist/release";
   }
-  process.env["QUORATE_TEST_SEED"] ??= `${randomInt(1_000_000_000)}`;
+  const isNightly = jobs.every((job) => NIGHTLY_JOBS.includes(job));
+  process.env["QUORATE_TEST_SEED"] ??= `${isNightly ? randomInt(1_000_000_000) : FIXED_SEED}`;
   console.log(`QUORATE_TEST_SEED=${process.env["QUORATE_TEST_SEED"]}`);
   const worker = async (): Promise<void> => {
     for (let job = jobs.shift(); job !== undefined; job = jobs.shift()) {

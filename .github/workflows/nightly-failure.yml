@@ -24,8 +24,9 @@ jobs:
           RUN_ID: ${{ github.event.workflow_run.id }}
           TITLE: The nightly run is failing
         run: |
+          # shellcheck disable=SC2016 # The backticks are Markdown.
           gh run view "$RUN_ID" --json headSha,jobs,url --jq '
-            "[The run](\(.url)) at \(.headSha) failed. Each log has its seed.\n",
+            "[The run](\(.url)) at \(.headSha) failed. To repeat a job, run `QUORATE_TEST_SEED=SEED npm run nightly -- JOB`.\n",
             (.jobs[] | select(.conclusion != "success") | "- [\(.name)](\(.url)): \(.conclusion)")' > body.md
           issue=$(gh issue list --app github-actions --search "in:title \"$TITLE\"" --json number --jq '.[0].number // empty')
           if [ -n "$issue" ]; then

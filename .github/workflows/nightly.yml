@@ -1,3 +1,5 @@
+# On its schedule, this runs the nightly set of tools/nightly.ts with a fresh seed. The release
+# workflow calls it with the release set too, and with a fixed seed.
 name: Nightly
 
 on:
@@ -8,6 +10,13 @@ on:
     inputs:
       artifact:
         description: The release to test, instead of a new build.
+        type: string
+        required: true
+      sets:
+        description: The options of `npm run nightly` that select the jobs.
+        type: string
+        required: true
+      seed:
         type: string
         required: true
 
@@ -27,16 +36,22 @@ jobs:
     runs-on: ubuntu-24.04
     outputs:
       jobs: ${{ steps.list.outputs.jobs }}
+      seed: ${{ steps.list.outputs.seed }}
     steps:
       - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
       - uses: ./.github/actions/setup
       - id: list
         run: |
-          jobs=$(npm run --silent nightly -- --list --json)
-          echo "jobs=$jobs" >> "$GITHUB_OUTPUT"
+          read -ra sets <<< "$SETS"
+          jobs=$(npm run --silent nightly -- "${sets[@]}" --list --json)
+          printf '%s\n' "jobs=$jobs" "seed=${SEED:-$((SRANDOM % 1000000000))}" >> "$GITHUB_OUTPUT"
+        env:
+          SETS: ${{ inputs.sets }}
+          SEED: ${{ inputs.seed }}
 
   run:
-    name: ${{ matrix.job }}
+    # The issue about a failure lists these names, so it keeps the seed after the logs have expired.
+    name: ${{ matrix.job }}, seed ${{ needs.list.outputs.seed }}
     needs: list
     runs-on: ubuntu-24.04
     timeout-minutes: 120
@@ -46,9 +61,6 @@ jobs:
         job: ${{ fromJSON(needs.list.outputs.jobs) }}
     steps:
       - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
-        with:
-          # cpu-regression builds its baseline from the history.
-          fetch-depth: 0
       - uses: ./.github/actions/setup
         with:
           artifact: ${{ inputs.artifact }}
@@ -56,6 +68,7 @@ jobs:
       - run: sudo --preserve-env env "PATH=$PATH" npm run nightly -- --install "$JOB"
         env:
           JOB: ${{ matrix.job }}
+          QUORATE_TEST_SEED: ${{ needs.list.outputs.seed }}
       - uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
         if: ${{ !cancelled() }}
         with:

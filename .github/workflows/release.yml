@@ -1,4 +1,4 @@
-# Pushing a tag such as v0.1.0 builds the release once, runs every test on those files, and then
+# Pushing a tag such as v0.1.0 builds the release once, tests those files with fixed seeds, and then
 # publishes the same files. Publishing needs the secret NPM_TOKEN in the environment "release".
 # A manual run is a rehearsal, which publishes nothing.
 name: Release
@@ -65,6 +65,8 @@ jobs:
     uses: ./.github/workflows/nightly.yml
     with:
       artifact: release
+      sets: --set nightly --set release
+      seed: "1"
 
   test-arm64:
     needs: build
@@ -120,7 +122,7 @@ jobs:
             published=$(npm view "$name@$version" dist.shasum 2> /dev/null || true)
             if [ "$published  $file" != "$(sha1sum "$file")" ]; then npm publish "$file"; fi
           done
-      - name: Publish the GitHub release
+      - name: Publish the GitHub release, with every file of the build, including the portable archives
         run: |
           tar xOf quorate-*-amd64.tar.xz --wildcards '*/CHANGELOG.md' | awk '/^## / { n++; next } n == 1' |
             sed -E "s|]\(([^):]*)\)|]($GITHUB_SERVER_URL/$GH_REPO/blob/$GITHUB_REF_NAME/\1)|g" > "$RUNNER_TEMP/notes.md"

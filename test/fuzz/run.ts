@@ -9,6 +9,7 @@ import { parseArgs } from "node:util";
 import { build, type Plugin } from "esbuild";
 import { hasLimits, makeLimitsVariable } from "../../tools/limits/declarations.js";
 import { findRoot } from "../support/repository.ts";
+import { SEED } from "../support/seed.ts";
 import { TARGETS } from "./targets.ts";
 
 /** An input that takes longer is reported as a hang. */
@@ -76,6 +77,7 @@ async function fuzz(name: string, seconds: string): Promise<boolean> {
     "--disableBugDetectors=.*",
     "--",
     `-max_total_time=${seconds}`,
+    `-seed=${SEED}`,
     `-max_len=${MAX_INPUT_BYTES}`,
     `-artifact_prefix=${join(workDir, name)}-`,
     "-print_final_stats=1",

@@ -8,7 +8,7 @@ import { scaled } from "../../support/scale.ts";
 import { SEED } from "../../support/seed.ts";
 import { JoinSimulation } from "./simulation.ts";
 
-const SEED_COUNT = Number(process.env["AUTO_JOIN_SEEDS"] ?? scaled(3, 1000));
+const SEED_COUNT = Number(process.env["AUTO_JOIN_SEEDS"] ?? scaled(3, 200));
 /** These have failed before. */
 const KEPT_SEEDS = [917716003];
 

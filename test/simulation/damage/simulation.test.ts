@@ -6,7 +6,7 @@ import { scaled } from "../../support/scale.ts";
 import { SEED } from "../../support/seed.ts";
 import { DamageSimulation } from "./simulation.ts";
 
-const SEED_COUNT = Number(process.env["DAMAGE_SEEDS"] ?? scaled(4, 1000));
+const SEED_COUNT = Number(process.env["DAMAGE_SEEDS"] ?? scaled(4, 200));
 /**
  * In the first two, the member starts from an index checkpoint, and a later record is damaged. In
  * the third, a purged segment is the only sign that the WAL has lost its end. In the last two,

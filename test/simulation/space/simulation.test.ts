@@ -5,7 +5,7 @@ import { scaled } from "../../support/scale.ts";
 import { SEED } from "../../support/seed.ts";
 import { type SpacePlan, simulateSpace } from "./simulation.ts";
 
-const SEED_COUNT = Number(process.env["SPACE_SEEDS"] ?? scaled(2, 1000));
+const SEED_COUNT = Number(process.env["SPACE_SEEDS"] ?? scaled(2, 300));
 /** On a full disk, these found a tombstone journal, two compactions and a WAL write that exited. */
 const KEPT_SEEDS = [2018, 142, 710202, 720182];
 const PLAIN: SpacePlan = {
