@@ -65,6 +65,7 @@ import {
 } from "./measure/maintenance.ts";
 import { measureMemory } from "./measure/memory.ts";
 import { measureRealLoads, type RealLoadOptions } from "./measure/real-loads.ts";
+import { measureRetention } from "./measure/retention.ts";
 import { measureSecurity } from "./measure/security.ts";
 import { measureStalls } from "./measure/stalls.ts";
 import { measureSustained } from "./measure/sustained.ts";
@@ -137,6 +138,7 @@ function benchmarks(
     ["security", (bench) => measureSecurity(bench, certificate)],
     ["memory", measureMemory],
     ["compaction", measureCompaction],
+    ["retention", measureRetention],
     ["stalls", measureStalls],
     ["contention", (bench) => measureContention(bench, certificate)],
     ["reads", measureReads],
