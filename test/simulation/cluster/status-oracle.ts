@@ -153,7 +153,7 @@ export class StatusOracle {
       this.#checkAttribution(fault, problems, isDue);
       if (this.#isReceivingSnapshot(fault.nodes[0]!)) snapshotMs += QUERY_INTERVAL_MS;
       // Only WAL writes measure a disk, and a member makes none while it receives a snapshot
-      // (docs/known-issues.md). The report must still name the member.
+      // (docs/internals/integrity.md). The report must still name the member.
       const isUnmeasured =
         fault.codes.includes("slow-disk") && snapshotMs > DIAGNOSED_WITHIN_MS / 2;
       const isExpected = isUnmeasured ? concerns : isCause;
