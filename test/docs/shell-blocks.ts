@@ -36,7 +36,7 @@ function simplify(block: string): string {
 
 function isReadOnly(code: string): boolean {
   if (/> *(?!&|\/dev\/null)\S/.test(code)) return false;
-  const syntax = /^(?:(?:until|do|done|for .*|\w+=\S*)(?: +|$))*(?:bin\/)?/;
+  const syntax = /^(?:(?:until|do|done|for .*|\w+=\S*)(?: +|$))*(?:bin\/|\.\/)?/;
   const commands = code.split(/\n|;|&&|\|\|?/);
   return commands.every((command) => READ_ONLY.test(command.trim().replace(syntax, "")));
 }
