@@ -240,8 +240,8 @@ export class Compaction {
   }
 
   /**
-   * Does up to 0.5 ms of work, and deletes at most `maxDeletions` records. The backend's commit adds
-   * to the cost of the deletions.
+   * Does up to 0.5 ms of work, and deletes at most `maxDeletions` records. The backend's commit
+   * adds to the cost of the deletions.
    */
   step(maxDeletions: number = Number.POSITIVE_INFINITY): CompactionStep {
     const job = this.#jobs[0];
