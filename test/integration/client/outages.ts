@@ -1,5 +1,5 @@
 // Runs every client feature concurrently against a three-member cluster while injecting network
-// faults, and records each workload's errors and its longest stall.
+// faults, and records each workload's progress and its longest stall.
 //
 //   client ─── link proxies ──► members ◄── peer proxies ──► members
 //   direct clients ───────────► members          (write a key several times per second)
@@ -8,16 +8,11 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import {
-  connect,
-  type Etcd,
-  isEtcdError,
-  type Mirror,
-} from "../../../packages/client/src/index.ts";
+import { connect, type Etcd, type Mirror } from "../../../packages/client/src/index.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { freePort } from "../../support/ports.ts";
 import { ProcessCluster } from "../../support/process-cluster.ts";
-import { atIntervals, until } from "../../support/until.ts";
+import { atIntervals, until, WAIT_MS } from "../../support/until.ts";
 import { type LinkFault, LinkProxy } from "../cluster/link-proxy.ts";
 
 const MEMBERS = 3;
@@ -86,7 +81,6 @@ export const OUTAGES: readonly Outage[] = [
 /** Progress statistics for one workload. */
 export class WorkloadStats {
   readonly name: string;
-  readonly errors: Map<string, number> = new Map();
   /** Why the workload ended unexpectedly, if it did. */
   stopReason: string | undefined;
   count = 0;
@@ -98,17 +92,12 @@ export class WorkloadStats {
   }
 
   recordSuccess(): void {
-    this.#recordActivity();
+    this.recordActivity();
     this.count++;
   }
 
-  fail(error: unknown): void {
-    this.#recordActivity();
-    const code = isEtcdError(error) ? error.code : String(error);
-    this.errors.set(code, (this.errors.get(code) ?? 0) + 1);
-  }
-
-  #recordActivity(): void {
+  /** Records a result or an error. */
+  recordActivity(): void {
     this.#longestMs = this.silentMs;
     this.#lastMs = performance.now();
   }
@@ -121,7 +110,6 @@ export class WorkloadStats {
   reset(): void {
     this.#longestMs = 0;
     this.#lastMs = performance.now();
-    this.errors.clear();
   }
 }
 
@@ -136,12 +124,9 @@ export class OutageFixture {
   readonly #directClients: readonly Etcd[];
   #isClosed = false;
 
-  static async start(
-    flags: readonly string[] = [],
-    etcd: string = OUR_ETCD,
-  ): Promise<OutageFixture> {
+  static async start(flags: readonly string[] = []): Promise<OutageFixture> {
     const directory = mkdtempSync(join(tmpdir(), "quorate-outages-"));
-    const cluster = await ProcessCluster.create(directory, Array(MEMBERS).fill(etcd));
+    const cluster = await ProcessCluster.create(directory, Array(MEMBERS).fill(OUR_ETCD));
     for (const member of cluster.members) member.start(flags);
     await cluster.untilHealthy(START_TIMEOUT_MS);
     const ports = await Promise.all(cluster.members.map(freePort));
@@ -177,11 +162,13 @@ export class OutageFixture {
   }
 
   /** Waits for two more results of each workload, because the first may have started earlier. */
-  async untilAllProgress(): Promise<void> {
+  async untilAllProgress(timeoutMs: number = WAIT_MS): Promise<void> {
+    const deadlineMs = performance.now() + timeoutMs;
     const counts = this.workloads.map(({ count }) => count);
     for (const [index, workload] of this.workloads.entries()) {
       const what = `${workload.name} to make progress`;
-      await until(() => workload.count >= counts[index]! + 2, { ...atIntervals, what });
+      const waitMs = deadlineMs - performance.now();
+      await until(() => workload.count >= counts[index]! + 2, { ...atIntervals, what, waitMs });
     }
   }
 
@@ -230,7 +217,7 @@ export class OutageFixture {
     for (let n = 0; !this.#isClosed; n++) {
       void this.#directly((item) => item.put("ticks/t", `${n}`)).then(
         () => workload.recordSuccess(),
-        (error: AggregateError) => workload.fail(error.errors[0]),
+        () => workload.recordActivity(),
       );
       await sleep(WORK_MS);
     }
@@ -252,8 +239,8 @@ export class OutageFixture {
       try {
         await run();
         workload.recordSuccess();
-      } catch (error) {
-        workload.fail(error);
+      } catch {
+        workload.recordActivity();
       }
       await sleep(pauseMs);
     }
