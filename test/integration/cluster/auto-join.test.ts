@@ -1,26 +1,24 @@
 // Three members with --auto-join, peer TLS and auth lose their disks one after another under a
 // write load. The cluster must heal without a command, keep every acknowledged write, and end with
 // equal HashKVs. Then two disks are lost together, and the members must wait for an operator.
-//
-//   npm run test:e2e -- auto-join
+// @nightly because simulation/auto-join.test.ts checks the protocol on every commit.
 
 import assert from "node:assert/strict";
-import { mkdtempSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { rmSync } from "node:fs";
+import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { bytes } from "../../src/client/rpc/bytes.ts";
-import { ClusterCertificates } from "../support/cluster-certificates.ts";
-import { OUR_ETCD } from "../support/member-process.ts";
-import { CertificateAuthority } from "../support/net/authority.ts";
-import { type ClusterMember, ProcessCluster } from "../support/process-cluster.ts";
-import { until } from "../support/until.ts";
+import { bytes } from "../../../src/client/rpc/bytes.ts";
+import { ClusterCertificates } from "../../support/cluster-certificates.ts";
+import { OUR_ETCD } from "../../support/member-process.ts";
+import { CertificateAuthority } from "../../support/net/authority.ts";
+import { type ClusterMember, ProcessCluster } from "../../support/process-cluster.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
+import { until } from "../../support/until.ts";
 
 const CALL = { timeoutMs: 5000 };
 const POLL = { next: () => sleep(200) };
 
-const directory = mkdtempSync(join(tmpdir(), "quorate-auto-join-"));
-console.log(`logs are in ${directory}`);
+const directory = temporaryDirectory("auto-join");
 const cluster = await ProcessCluster.start(directory, [OUR_ETCD, OUR_ETCD, OUR_ETCD], {
   tls: new ClusterCertificates(directory, new CertificateAuthority(directory)),
   // With a short log, the replacements catch up from a snapshot.
@@ -28,7 +26,6 @@ const cluster = await ProcessCluster.start(directory, [OUR_ETCD, OUR_ETCD, OUR_E
 });
 const clients = cluster.members.map((member) => member.connect());
 const acknowledged: string[] = [];
-let failedCount = 0;
 let isLoadStopped = false;
 
 /** Grants the root role to "client", the client certificate's common name, and enables auth. */
@@ -46,7 +43,8 @@ async function writeThrough(at: number): Promise<void> {
     const key = `load/${at}/${count}`;
     await clients[at]!.kv.put({ key: bytes(key), value: Buffer.alloc(500, key) }, CALL).then(
       () => acknowledged.push(key),
-      () => failedCount++,
+      // A write fails while its member is being replaced.
+      () => {},
     );
     await sleep(20);
   }
@@ -87,7 +85,6 @@ async function checkData(): Promise<void> {
     );
   }
   await cluster.assertEqual();
-  console.log(`all members have the ${acknowledged.length} acknowledged writes and equal HashKVs`);
 }
 
 async function wipeEachInTurn(): Promise<void> {
@@ -96,16 +93,11 @@ async function wipeEachInTurn(): Promise<void> {
     const writeCount = acknowledged.length;
     await until(() => acknowledged.length > writeCount + 500, POLL);
     const oldId = (await untilHealed()).get(member.config.name);
-    const startMs = performance.now();
     await wipe(member);
     assert.notEqual((await untilHealed()).get(member.config.name), oldId);
-    console.log(
-      `${member.config.name} was replaced in ${Math.round(performance.now() - startMs)} ms`,
-    );
   }
   isLoadStopped = true;
   await load;
-  console.log(`${failedCount} writes failed, including those sent to a wiped member`);
 }
 
 async function wipeMajority(): Promise<void> {
@@ -126,18 +118,17 @@ async function wipeMajority(): Promise<void> {
   await survivor.stop("SIGTERM");
   survivor.start(["--force-new-cluster"]);
   await untilHealed();
-  console.log("two empty members waited, and joined after --force-new-cluster on the third");
 }
 
-try {
+test("members that lose their disks are replaced, unless they were the majority", async (context) => {
+  context.after(async () => {
+    isLoadStopped = true;
+    for (const client of clients) client.close();
+    await cluster.close();
+  });
   await enableAuth();
   await wipeEachInTurn();
   await checkData();
   await wipeMajority();
   await checkData();
-} finally {
-  isLoadStopped = true;
-  for (const client of clients) client.close();
-  await cluster.close();
-}
-rmSync(directory, { recursive: true });
+});
