@@ -2,8 +2,8 @@
 // etcdctl and etcdutl. A restore therefore runs on the runtime that verified the backup.
 // package-lock.json in this folder pins Node.js, which is cached outside the checkout.
 //
-// A code cache is valid only on the architecture that produced it, so the build has to run that
-// architecture's Node.js. Releases are built natively, and test/e2e/arm64.ts uses an emulator.
+// A code cache is valid only on the architecture that produced it, so each executable is built on a
+// host of its own architecture.
 
 import { execFileSync } from "node:child_process";
 import {
@@ -111,25 +111,16 @@ export function installBinaries(executable: string, outdir: string): void {
   }
 }
 
-interface BuildTarget {
-  readonly arch: Architecture;
-  /** The command that runs the architecture's programs on this host. Empty if none is needed. */
-  readonly emulator: readonly string[];
-}
-
 /**
- * Builds the executable, by default for this host, and returns its path. `bundleDir` holds the
- * output of `bundleStandalone`.
+ * Builds the executable for this host, and returns its path. `bundleDir` holds the output of
+ * `bundleStandalone`.
  */
-export function buildExecutable(
-  bundleDir: string,
-  target: BuildTarget = { arch: hostArchitecture(), emulator: [] },
-): string {
-  const { arch } = target;
+export function buildExecutable(bundleDir: string): string {
+  const arch = hostArchitecture();
   const node = runtimeFile(arch, "node");
   writeFileSync(join(bundleDir, "runbooks.json"), JSON.stringify(readRunbookFiles()));
   const files = [
-    ...BINARIES.flatMap((name) => precompile(bundleDir, name, target)),
+    ...BINARIES.flatMap((name) => precompile(bundleDir, name, node)),
     ...ON_DEMAND_BUNDLES,
     "console.html",
     "runbooks.json",
@@ -149,42 +140,34 @@ export function buildExecutable(
     },
   };
   writeFileSync(join(bundleDir, "sea.json"), JSON.stringify(config));
-  run(...commandOn(target, node, ["--experimental-sea-config", "sea.json"]), { cwd: bundleDir });
+  run(node, ["--experimental-sea-config", "sea.json"], { cwd: bundleDir });
   const executable = join(bundleDir, "etcd");
   // Strip first, because strip(1) corrupts the layout that postject writes.
-  if (arch === hostArchitecture()) run("strip", ["--strip-all", "-o", executable, node]);
-  else copyFileSync(node, executable);
+  run("strip", ["--strip-all", "-o", executable, node]);
   const postject = join(installRuntimes(arch), "postject/dist/cli.js");
   const blob = join(bundleDir, config.output);
   const fuse = "NODE_SEA_FUSE_fce680ab2cc467b6e072b8b5df1996b2";
   run(process.execPath, [postject, executable, "NODE_SEA_BLOB", blob, "--sentinel-fuse", fuse]);
-  checkExecutable(executable, bundleDir, target);
+  checkExecutable(executable, bundleDir);
   return executable;
 }
 
-/** Returns the file and the arguments that run a program of the target's architecture. */
-function commandOn({ emulator }: BuildTarget, program: string, args: string[]): [string, string[]] {
-  const [file, ...rest] = [...emulator, program, ...args];
-  return [file!, rest];
-}
-
 /** Writes a program's script and code cache for the loader, and returns their file names. */
-function precompile(bundleDir: string, name: string, target: BuildTarget): string[] {
+function precompile(bundleDir: string, name: string, node: string): string[] {
   const [script, cache] = [`${name}.js`, `${name}.cache`];
   // The loader calls this function. The prefix has no newline, so the line table stays valid.
   const bundle = readFileSync(join(bundleDir, `${name}.cjs`), "utf8");
   writeFileSync(join(bundleDir, script), `(function (require) {${bundle}\n})`);
-  const node = runtimeFile(target.arch, "node");
   const program = join(ROOT, "tools", "release", "code-cache.ts");
   // --predictable makes the code cache reproducible, and so does an empty environment.
   const options = { cwd: bundleDir, env: {} };
-  execFileSync(...commandOn(target, node, ["--predictable", program, "write", name]), options);
-  execFileSync(...commandOn(target, node, [program, "check", name]), options);
+  execFileSync(node, ["--predictable", program, "write", name], options);
+  execFileSync(node, [program, "check", name], options);
   return [script, cache];
 }
 
 /** @throws Error if the executable could load code from outside itself */
-function checkExecutable(executable: string, bundleDir: string, target: BuildTarget): void {
+function checkExecutable(executable: string, bundleDir: string): void {
   // An executable that contains the build path would resolve packages from there. On the host where
   // it runs, another user may own that path.
   if (readFileSync(executable).includes(bundleDir)) {
@@ -192,5 +175,5 @@ function checkExecutable(executable: string, bundleDir: string, target: BuildTar
   }
   // Node.js would fail to find this module if it read the variable.
   const env = { NODE_OPTIONS: "--require=./must-not-be-loaded.js" };
-  execFileSync(...commandOn(target, executable, ["--version"]), { env });
+  execFileSync(executable, ["--version"], { env });
 }
