@@ -2,6 +2,8 @@
 // a schedule of clients, faults and operator actions, which runs against stock etcd, the release
 // binaries and a mixed cluster. The three run side by side, so they see the same host noise.
 // The Quorate cluster then has a longer outage, which `etcdctl status` and the alerts must report.
+// For every third seed, the mixed cluster has etcd 3.5.1. That release differs too much from the
+// baseline to compare what clients experience, so only failures and alarms count.
 // Needs Go, root, curl, strace, nftables, loop devices and cgroups.
 //
 //   npm run test:e2e -- parity [OPTIONS] [SEED...]
@@ -24,13 +26,14 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { parseArgs } from "node:util";
 import { ROOT } from "../../tools/paths.ts";
 import { run } from "../../tools/run.ts";
-import { stockBinaries } from "../../tools/stock.ts";
+import { etcdBinary, stockBinaries } from "../../tools/stock.ts";
 import { checkFaultTools } from "../support/host-faults.ts";
 import { SEED } from "../support/seed.ts";
 import { runSchedule } from "./parity/run.ts";
 import {
   describeSchedule,
   forLargeFixture,
+  forOldEtcd,
   generateSchedule,
   MEMBERS,
   type Schedule,
@@ -49,6 +52,7 @@ const STAGGER_MS = 2500;
 interface Side {
   readonly name: string;
   readonly programs: readonly string[];
+  readonly hasOldEtcd: boolean;
   readonly runs: Experiences[];
 }
 
@@ -127,20 +131,27 @@ async function compare(
   directory: string,
 ): Promise<{ hasFailed: boolean; lines: string[] }> {
   const baseline = createSide("etcd", []);
+  // The large fixture is in the format of etcd 3.7.
+  const hasOldEtcd = schedule.seed % 3 === 2 && largeScale === undefined;
   const candidates = options.control
     ? [createSide("control", MEMBERS)]
-    : [createSide("quorate", MEMBERS), createSide("mixed", schedule.migrated)];
-  const differencesOf = ({ runs }: Side) =>
-    findDifferences(baseline.runs, runs).filter((one) => !isSlowRestart(schedule, one));
+    : [
+        createSide("quorate", MEMBERS),
+        createSide(hasOldEtcd ? "mixed-3.5.1" : "mixed", schedule.migrated, hasOldEtcd),
+      ];
+  const differencesOf = (side: Side) =>
+    findDifferences(baseline.runs, side.runs).filter(
+      (one) => isCompared(side, one) && !isSlowRestart(schedule, one),
+    );
   const failures: string[] = [];
   let suspects = candidates;
   let { episodes } = schedule;
   while (suspects.length > 0 && failures.length === 0 && baseline.runs.length < CONFIRMING_RUNS) {
-    const runSide = async ({ name, programs, runs }: Side): Promise<void> => {
+    const runSide = async ({ name, programs, hasOldEtcd, runs }: Side): Promise<void> => {
       const hasOutage = name === "quorate" && runs.length === 0 && largeScale === undefined;
       const path = join(directory, `${name}-${runs.length + 1}`);
       const { experiences, failure } = await runSchedule({
-        schedule: { ...schedule, episodes },
+        schedule: { ...(hasOldEtcd ? forOldEtcd(schedule) : schedule), episodes },
         programs,
         directory: path,
         largeScale,
@@ -164,13 +175,19 @@ async function compare(
     const describe = (difference: Difference) => describeDifference(difference, baseline, side);
     const confirmed = side.runs.length === CONFIRMING_RUNS ? differencesOf(side).map(describe) : [];
     const suspected = findDifferences(baseline.runs.slice(0, 1), side.runs.slice(0, 1));
-    return suspected.map((difference) => {
-      const line = describe(difference);
-      if (isSlowRestart(schedule, difference)) return `known: ${line}`;
-      return `${confirmed.includes(line) ? "WORSE" : "not confirmed"}: ${line}`;
-    });
+    return suspected
+      .filter((one) => isCompared(side, one))
+      .map((difference) => {
+        const line = describe(difference);
+        if (isSlowRestart(schedule, difference)) return `known: ${line}`;
+        return `${confirmed.includes(line) ? "WORSE" : "not confirmed"}: ${line}`;
+      });
   });
   return { hasFailed: suspects.length + failures.length > 0, lines: [...lines, ...failures] };
+}
+
+function isCompared({ hasOldEtcd }: Side, { metric }: Difference): boolean {
+  return !hasOldEtcd || metric === "alarms";
 }
 
 /** Reports whether a difference only measures a restart under a CPU limit. */
@@ -186,11 +203,10 @@ function isSlowRestart(schedule: Schedule, { episode, client, metric }: Differen
   return isDowntime && members.every((member) => restarted.includes(member));
 }
 
-function createSide(name: string, migrated: readonly number[]): Side {
-  const programs = MEMBERS.map((member) =>
-    migrated.includes(member) ? candidateProgram : stock["etcd"]!,
-  );
-  return { name, programs, runs: [] };
+function createSide(name: string, migrated: readonly number[], hasOldEtcd = false): Side {
+  const etcd = etcdBinary(hasOldEtcd ? "3.5.1" : "3.7");
+  const programs = MEMBERS.map((member) => (migrated.includes(member) ? candidateProgram : etcd));
+  return { name, programs, hasOldEtcd, runs: [] };
 }
 
 /** Lists the value of every repetition, and one of the candidate's errors. */

@@ -53,6 +53,8 @@ const LARGE_RECOVERY_TIMEOUT_MS = 180_000;
 /** How long the clients continue after the recovery. */
 const COOL_DOWN_MS = 1500;
 const CALL_OPTIONS = { timeoutMs: 20_000 };
+/** No fault corrupts data, so each of these is a bug. */
+const CORRUPTION_REPORT = /members have diverged|database is corrupted/;
 
 /** Together, these are more than the socket buffers of a slow reader can hold. */
 const LARGE_KEYS = { prefix: "/large/", count: 40, valueBytes: 100_000, batchSize: 10 };
@@ -232,6 +234,10 @@ class Run {
     await this.#watches?.verify();
     const watchLagMs = Math.round(performance.now() - verifyStartMs);
     await cluster.assertEqual();
+    for (const { config, log } of cluster.members) {
+      const [report] = CORRUPTION_REPORT.exec(log) ?? [];
+      if (report !== undefined) throw new Error(`${config.name} has logged "${report}"`);
+    }
     // The logs also show the alarms that Quorate has already disarmed.
     const alarms = Number(cluster.members.some(({ log }) => log.includes('"alarm raised"')));
     return { ...reports, ...operations, cluster: { metrics: { recoveryMs, watchLagMs, alarms } } };

@@ -134,6 +134,11 @@ export function forLargeFixture(schedule: Schedule): Schedule {
   return { ...schedule, hasTls: false, quotaBytes: undefined, memoryLimitBytes: undefined };
 }
 
+/** Adapts a schedule to etcd 3.5.1, which has no flag for a short log and so needs more memory. */
+export function forOldEtcd(schedule: Schedule): Schedule {
+  return { ...schedule, hasShortLog: false, memoryLimitBytes: undefined };
+}
+
 function generateEpisode(random: SimRandom, hasShortLog: boolean): Episode {
   const faults: Fault[] = [];
   let bystanders = MEMBERS;
