@@ -54,7 +54,12 @@ const NIGHTLY_JOBS: readonly Job[] = [
     command: `${E2E} patroni && ${E2E} patroni migration && ${E2E} patroni small`,
     needs: POSTGRESQL,
   },
-  { name: "space", command: `${E2E} space && ${E2E} space-kubernetes` },
+  {
+    name: "space",
+    command:
+      `${E2E} space && ${E2E} space-kubernetes && ` +
+      `${E2E} flood one small many tight three large`,
+  },
 ];
 
 /** A release needs these in addition. They take less than four hours on two cores. */
@@ -64,7 +69,7 @@ const RELEASE_JOBS: readonly Job[] = [
   { name: "etcd-tests", command: `${E2E} etcd-tests`, needs: IPROUTE },
   {
     name: "monitoring",
-    command: `${E2E} monitoring`,
+    command: `${E2E} monitoring && ${E2E} routine-week`,
     needs: { prometheus: "prometheus", promtool: "prometheus", strace: "strace" },
   },
   {
@@ -101,7 +106,7 @@ const RELEASE_JOBS: readonly Job[] = [
   { name: "lifecycle", command: `${E2E} lifecycle`, needs: { curl: "curl", openssl: "openssl" } },
   {
     name: "object-stores",
-    command: `${E2E} object-stores`,
+    command: `${E2E} object-stores && ${E2E} continuous-backup && ${E2E} kubernetes-recovery`,
     needs: { "age-keygen": "age", openssl: "openssl" },
   },
   {

@@ -77,7 +77,7 @@ jobs:
       - uses: ./.github/actions/setup
         with:
           artifact: release
-      - run: sudo --preserve-env env "PATH=$PATH" npm test -- test/integration/process
+      - run: sudo --preserve-env env "PATH=$PATH" npm test -- test/integration/process test/integration/old-data/releases
 
   # This job has the credentials, so it neither builds nor installs anything. If one of its steps
   # fails, it can be run again.
