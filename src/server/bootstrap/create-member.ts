@@ -363,6 +363,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   });
   const callbacks = new LoopCallbacks({
     ...core,
+    compactor: maintenance.compactor,
     time,
     applier,
     installer: snapshots.installer,

@@ -6,7 +6,8 @@
 // clients write while a compaction runs, shrinks with each byte that it deletes, and never exceeds
 // what is left to delete. Garbage alone is not debt: a compaction of any size that deletes faster
 // than clients write has none. Flow control (admission/flow-control.ts) slows down writes when the
-// debt exceeds the allowance.
+// debt exceeds the allowance. That does not help a follower which is catching up, because its
+// writes have been committed already, so applying them pauses at a multiple of the allowance.
 //
 // Slowing down writes would not help a compaction that waits for readers of the old revisions, so
 // that wait adds no debt, and a long one cuts earlier debt to the allowance. Instead, the reads are
@@ -42,6 +43,8 @@ import { type MemberOptions, scaleToMemory } from "../options.ts";
  * merely keeping its size while flow control is active.
  */
 const REPAYMENT_RATIO = 0.75;
+/** Applying pauses at this multiple of the allowance. Flow control is at its maximum from 2 on. */
+const OVERLOAD_DEBT_RATIO = 3;
 /** Retry delay while the revisions to delete are still needed by readers. */
 const BLOCKED_RETRY_MS = 10;
 /** How long a streamed response of compacted history may block a compaction in any case. */
@@ -102,6 +105,7 @@ export class Compactor {
   readonly #measured = { writtenBytes: 0, deletedBytes: 0 };
   /** True while clients' writes add to the debt. */
   #accruesDebt = false;
+  #afterOverload: (() => void) | undefined;
 
   constructor(deps: CompactorDeps) {
     this.#deps = deps;
@@ -198,6 +202,23 @@ export class Compactor {
   #setAccruesDebt(accruesDebt: boolean): void {
     this.measureDebt();
     this.#accruesDebt = accruesDebt;
+    const task = this.#afterOverload;
+    if (task === undefined || this.isOverloaded) return;
+    this.#afterOverload = undefined;
+    task();
+  }
+
+  /** True while the compaction is too far behind, and can catch up if no entries are applied. */
+  get isOverloaded(): boolean {
+    const maxBytes = OVERLOAD_DEBT_RATIO * this.#deps.debtAllowanceBytes;
+    return this.#accruesDebt && this.measureDebt() > maxBytes;
+  }
+
+  /** Calls `task` once `isOverloaded` is false, possibly immediately. Only one task can wait. */
+  afterOverload(task: () => void): void {
+    assert(this.#afterOverload === undefined, "two tasks are waiting for the compactor");
+    if (this.isOverloaded) this.#afterOverload = task;
+    else task();
   }
 
   readonly #isUrgent = (): boolean =>

@@ -14,6 +14,7 @@ import type { Backend } from "../../storage/backend.ts";
 import type { Snapshot } from "../../wire/generated/messages/raft.ts";
 import type { Provenance } from "../integrity/provenance.ts";
 import type { Quarantine } from "../integrity/quarantine.ts";
+import type { Compactor } from "../maintenance/compactor.ts";
 import type { Applier, CachedTime } from "../replication/applier.ts";
 import type { LoopHooks } from "../replication/loop.ts";
 import type { Peers } from "../replication/peers.ts";
@@ -29,6 +30,7 @@ interface LoopCallbacksDeps {
   readonly raft: Raft;
   readonly state: State;
   readonly backend: Backend;
+  readonly compactor: Pick<Compactor, "isOverloaded" | "afterOverload">;
   readonly time: CachedTime;
   readonly applier: Applier;
   readonly installer: SnapshotInstaller;
@@ -105,16 +107,17 @@ export class LoopCallbacks implements LoopHooks {
   }
 
   get isOverloaded(): boolean {
-    return this.#deps.backend.isOverloaded;
+    return this.#deps.backend.isOverloaded || this.#deps.compactor.isOverloaded;
   }
 
-  /**
-   * Calls `task` when applying can continue: any uncached pages that the last step needed have been
-   * read from disk, and the backend is not overloaded. This is unrelated to Raft's Ready.
-   */
-  whenReady(task: () => void): void {
-    const { backend } = this.#deps;
-    backend.afterPrefetch(() => backend.afterOverload(task), /* isUrgent */ true);
+  /** Calls `task` once any uncached pages that the last step needed have been read from disk. */
+  afterPrefetch(task: () => void): void {
+    this.#deps.backend.afterPrefetch(task, /* isUrgent */ true);
+  }
+
+  afterOverload(task: () => void): void {
+    const { backend, compactor } = this.#deps;
+    compactor.afterOverload(() => backend.afterOverload(task));
   }
 
   applyNextPart(): boolean {

@@ -59,7 +59,8 @@ class Fixture {
         return true;
       },
       isOverloaded: false,
-      whenReady: (task: () => void) => task(),
+      afterPrefetch: (task: () => void) => task(),
+      afterOverload: (task: () => void) => task(),
       beginBatch: () => {},
       applied: () => {
         this.trace += " |";

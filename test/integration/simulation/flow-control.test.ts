@@ -134,6 +134,23 @@ for (const [condition, inject] of Object.entries(FOLLOWER_FAULTS)) {
   });
 }
 
+test("a follower applies entries no faster than it compacts, and catches up afterward", () => {
+  const load = new Load(3);
+  const { cluster, leader } = load;
+  const follower = load.followers[0]!;
+  load.run(2);
+  load.limitDeletions(follower, 20);
+  for (let period = 0; period < 6; period++) {
+    assert.ok(load.run(1) > 90);
+    const { compactionDebt } = follower.health.localReport();
+    assert.ok(compactionDebt < 3.5 * ALLOWANCE_BYTES, `a debt of ${compactionDebt} bytes`);
+  }
+  const revision = leader.mvcc.currentRevision;
+  assert.ok(follower.mvcc.currentRevision < revision - 100);
+  Reflect.deleteProperty(follower.state.compaction, "step");
+  assert.ok(cluster.until(() => follower.mvcc.currentRevision >= revision));
+});
+
 test("a slow WAL is not apply lag", () => {
   const { cluster, followers } = new Load(3);
   cluster.world.machine(BigInt(cluster.numberOf(followers[0]!))).disk.syncMs = [600, 600];

@@ -37,6 +37,7 @@ const QUOTA_BYTES = 1_000_000;
 /** The WAL, the guide's smallest volume and related limits, at 1/256 of their real size. */
 const SEGMENT_BYTES = 250_000;
 const MIN_VOLUME_BYTES = 1e9 / 256;
+const DEBT_ALLOWANCE_BYTES = 2 ** 25 / 256;
 const SCALED_LIMITS = {
   "log-snapshots.ts:SNAPSHOT_BYTES": 1 << 20,
   "store.ts:GROWTH_BYTES": 1 << 16,
@@ -220,6 +221,7 @@ class SpaceSimulation {
         quotaBackendBytes: plan.disk === "small" ? 8 * QUOTA_BYTES : QUOTA_BYTES,
         autoCompaction: plan.retention,
         walSegmentBytes: SEGMENT_BYTES,
+        debtAllowanceBytes: DEBT_ALLOWANCE_BYTES,
         snapshotCatchupEntries: this.#random.pick([20, 5000]),
       },
     });
