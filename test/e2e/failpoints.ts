@@ -75,15 +75,15 @@ interface Member {
 }
 
 /**
- * Returns a wrapper script for `program` that records its PID and flags. The script also raises the
+ * Returns a script that records its PID and flags, and runs the shell command. It also raises the
  * raft read timeout, because the tests create a one-way partition and wait for the member to lag.
  * That requires peers that do not replace a silent stream, like etcd before 3.7.5.
  */
-export function failpointScript(program: string, folder: string): string {
+export function failpointScript(command: string, folder: string): string {
   return `#!/bin/sh
 export PATH='${process.env["PATH"]}' ETCD_RAFT_READ_TIMEOUT=1m
 [ -z "$GOFAIL_HTTP" ] || printf '%s\\n' $$ "$@" >'${folder}'/"\${GOFAIL_HTTP#*:}"
-exec '${program}' "$@"
+exec ${command} "$@"
 `;
 }
 

@@ -1,8 +1,10 @@
 // Runs etcd's robustness tests against Quorate. They inject faults into clusters of one and three
 // members, some of which may run etcd 3.6, under Kubernetes-like and other traffic. They then check
 // all responses and watch events against the members' WALs. Needs Go. As root it also needs
-// `unshare`, `ip` and `nft`, and runs in its own network namespace to avoid port conflicts. Without
-// root, a slow restart can fail with `failed to find etcd ready lines`; see `runInOwnNetwork`.
+// `unshare`, `setpriv`, `ip` and `nft`, and runs in its own network namespace, where it works
+// around two flaws of the tests' peer proxies. Without root, a slow host can fail with
+// `failed to find etcd ready lines` (see `runInOwnNetwork`), or with `failed triggering failpoint`
+// after a partition of 60 s (see `completePartitions`).
 //
 //   npm run test:e2e -- robustness [PATTERN]      PATTERN selects tests: Regression/Issue15271
 //
@@ -12,7 +14,7 @@
 // such transactions are enough to exceed its 5 minutes. To rule out a real violation, remove them
 // from the saved report and validate that again.
 
-import { spawn, spawnSync } from "node:child_process";
+import { execFileSync, spawn, spawnSync } from "node:child_process";
 import { once } from "node:events";
 import {
   copyFileSync,
@@ -25,7 +27,7 @@ import {
 } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
-import { createInterface } from "node:readline";
+import { createInterface, type Interface } from "node:readline";
 import { stockBinaries } from "../../tools/stock.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
 import { CertificateAuthority } from "../support/net/authority.ts";
@@ -34,7 +36,12 @@ import { failpointScript, serveFailpoints } from "./failpoints.ts";
 /** The log lines that report a test's result and the reason for a failure. */
 const RESULT_LINE = /^\s*--- |^\s+(main_test|traffic)\.go:|^panic: /;
 
-const runsHere = process.env["ROBUSTNESS_NETWORK"] === "own" || process.getuid?.() !== 0;
+/** A command prefix that gives member `…-test-N` the group ID 100N, by which nft recognizes it. */
+const IN_OWN_GROUP = String.raw`setpriv --keep-groups \
+  --regid "100$(echo "$@" | grep -oP -- '--name=\S*-\K\d+')"`;
+
+const hasOwnNetwork = process.env["ROBUSTNESS_NETWORK"] === "own";
+const runsHere = hasOwnNetwork || process.getuid?.() !== 0;
 process.exit(runsHere ? await run(process.argv[3] ?? ".") : runInOwnNetwork());
 
 /** Runs this script again in a new network namespace. */
@@ -48,7 +55,8 @@ function runInOwnNetwork(): number {
     ip link set lo up
     echo 1 > /proc/sys/net/ipv4/tcp_syn_retries
     nft 'table inet test { chain output { type filter hook output priority 0;
-      tcp sport { 20001, 20006, 20011 } tcp flags rst tcp sequence 0 drop; }; }'
+      tcp sport { 20001, 20006, 20011 } tcp flags rst tcp sequence 0 drop; };
+      chain partition { type filter hook output priority 0; }; }'
     exec "$@"`;
   const args = [
     "--net",
@@ -70,7 +78,8 @@ async function run(pattern: string): Promise<number> {
   for (const name of ["programs", "failpoints", "reports", "tmp"]) mkdirSync(join(folder, name));
   const programs = { etcd: OUR_ETCD, "etcd-last-release": stockBinaries("3.6")["etcd"]! };
   for (const [name, program] of Object.entries(programs)) {
-    const script = failpointScript(program, join(folder, "failpoints"));
+    const command = `${hasOwnNetwork ? IN_OWN_GROUP : ""} '${program}'`;
+    const script = failpointScript(command, join(folder, "failpoints"));
     writeFileSync(join(folder, "programs", name), script, { mode: 0o755 });
   }
   symlinkSync(join(dirname(OUR_ETCD), "etcdctl"), join(folder, "programs", "etcdctl"));
@@ -92,7 +101,9 @@ async function run(pattern: string): Promise<number> {
   const child = spawn(tests, args, { cwd: folder, env, stdio: ["ignore", "pipe", "inherit"] });
   const exited = once(child, "exit");
   child.stdout.pipe(createWriteStream(join(folder, "log")));
-  for await (const line of createInterface({ input: child.stdout })) {
+  const lines = createInterface({ input: child.stdout });
+  if (hasOwnNetwork) completePartitions(lines);
+  for await (const line of lines) {
     if (RESULT_LINE.test(line)) console.log(line);
   }
   const [exitCode] = await exited;
@@ -100,6 +111,30 @@ async function run(pattern: string): Promise<number> {
   if (hasPassed) rmSync(folder, { recursive: true });
   else console.log(`log and reports: ${folder}`);
   return hasPassed ? 0 : 1;
+}
+
+/**
+ * Cuts the connections that a partitioned member has dialed, while the tests wait for it to lag.
+ *
+ * The tests only blackhole the connections that others have dialed. A follower therefore keeps up
+ * until the leader has sent it 512 unacknowledged appends, and a slow host may not get that far in
+ * the 60 s that the tests allow. If its stream to the leader was not connected yet, it acknowledges
+ * by POST and never lags. etcd's members behave the same way, but are faster just after startup.
+ */
+function completePartitions(lines: Interface): void {
+  let group: string | undefined;
+  lines.on("line", (line) => {
+    const member = /Blackholing traffic from and to member ".*-(\d+)"/.exec(line)?.[1];
+    if (member !== undefined) group = `100${member}`;
+    else if (group !== undefined && line.includes("blackholedMemberRevision")) {
+      // Reset the connections, because dropped packets would be retransmitted after the partition.
+      const rule = `meta skgid ${group} tcp dport { 20003, 20008, 20013 } reject with tcp reset`;
+      execFileSync("nft", [`add rule inet test partition ${rule}`]);
+      group = undefined;
+    } else if (line.includes("Traffic restored from and to member")) {
+      execFileSync("nft", ["flush chain inet test partition"]);
+    }
+  });
 }
 
 /** Writes the members' peer certificate under the file names that the tests expect. */
