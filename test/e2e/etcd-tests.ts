@@ -41,7 +41,8 @@ const SKIPPED: readonly (readonly [RegExp, string])[] = [
 ];
 
 /** Tests that expect NOSPACE to last with live data below 90%, which auto-maintenance prevents. */
-const NEEDS_NOSPACE = /^(Test(Auth)?Alarm|TestHTTPHealthHandler|TestHTTPLivezReadyzHandler)$/;
+const NEEDS_NOSPACE =
+  /^(TestAlarm|TestAuthAlarm|TestHTTPHealthHandler|TestHTTPLivezReadyzHandler)$/;
 
 /**
  * Tests that start etcdctl 1,000 times in 30 s, or 400 times with TLS in 40 s. Starting Node.js
