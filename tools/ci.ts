@@ -50,7 +50,7 @@ async function runProcessTests(): Promise<void> {
     ]);
   }
   await stockBuilt;
-  // No other tests run meanwhile, because the golden transcripts have deadlines of one second.
+  // No other tests run meanwhile, because the golden transcripts use etcd's default timeouts.
   if (isSelected("compat"))
     await foreground("compat", `${WITH_EMBEDDED_NODE} npm test -- --tier compat`);
 }

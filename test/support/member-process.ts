@@ -72,9 +72,6 @@ export interface ProcessOptions {
   readonly detached?: boolean;
 }
 
-/** The member is still running, but did not become ready in time. */
-export class NotReadyError extends Error {}
-
 export class MemberProcess {
   readonly endpoint: string;
   readonly child: ChildProcess;
@@ -156,7 +153,7 @@ export class MemberProcess {
 
   /**
    * Polls until `probe` neither throws nor returns false.
-   * @throws NotReadyError after `timeoutMs`, or Error if the process exits. Both quote the log.
+   * @throws Error, which quotes the log, after `timeoutMs` or if the process exits
    */
   async untilReady(probe: () => unknown, timeoutMs: number = START_TIMEOUT_MS): Promise<void> {
     const deadline = performance.now() + timeoutMs;
@@ -169,7 +166,7 @@ export class MemberProcess {
         cause = error;
       }
       if (performance.now() > deadline) {
-        throw new NotReadyError(`${this.endpoint} is not ready; ${logTail()}`, { cause });
+        throw new Error(`${this.endpoint} is not ready; ${logTail()}`, { cause });
       }
       await sleep(POLL_MS);
     }

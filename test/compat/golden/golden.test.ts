@@ -9,7 +9,6 @@ import { variants } from "../../support/scale.ts";
 import { compareTranscripts, showDifference } from "./compare.ts";
 import { choosePrograms } from "./programs.ts";
 import { readKnown } from "./run.ts";
-import { startsWithTimeout, TimeoutError } from "./timeouts.ts";
 import type { Item } from "./transcript.ts";
 import { listTranscripts, readTranscript, runTranscripts } from "./transcripts.ts";
 
@@ -19,42 +18,25 @@ const combinations = hasGo ? variants(["etcdctl,etcdutl", "", "etcd"], 1) : [""]
 
 const ADVICE = "Match etcd's output, or give the reason in test/compat/golden/known-differences.md";
 
-interface Failure {
-  readonly transcript: string;
-  readonly report: string;
-  readonly isTimeout: boolean;
-}
-
-/** Runs the transcripts and returns those with unknown differences or errors. */
-async function replay(names: readonly string[], stock: string): Promise<Failure[]> {
+/** Runs the transcripts and returns a report for each unknown difference or error. */
+async function replay(stock: string): Promise<string[]> {
   const { programs, ours } = choosePrograms(["--stock", stock]);
   const known = readKnown(ours);
-  const failures: Failure[] = [];
+  const failures: string[] = [];
   const compare = (transcript: string, actual: readonly Item[]): void => {
     const all = compareTranscripts(transcript, readTranscript(transcript), actual, known);
     const unknown = all.filter((difference) => difference.knownReason === undefined);
-    if (unknown.length === 0) return;
-    const report = unknown.map(showDifference).join("\n\n");
-    failures.push({ transcript, report, isTimeout: startsWithTimeout(unknown) });
+    failures.push(...unknown.map(showDifference));
   };
-  await runTranscripts(names, programs, compare, (transcript, error) => {
-    const report = `${transcript}: ${(error as Error).stack}`;
-    failures.push({ transcript, report, isTimeout: error instanceof TimeoutError });
+  await runTranscripts(listTranscripts(/./), programs, compare, (transcript, error) => {
+    failures.push(`${transcript}: ${(error as Error).stack}`);
   });
   return failures;
 }
 
-function assertNoFailures(failures: readonly Failure[]): void {
-  assert.ok(failures.length === 0, [ADVICE, ...failures.map(({ report }) => report)].join("\n\n"));
-}
-
 for (const stock of combinations) {
-  test(`golden transcripts: ${stock === "" ? "only our binaries" : `stock ${stock}`}`, async (t) => {
-    const failures = await replay(listTranscripts(/./), stock);
-    assertNoFailures(failures.filter(({ isTimeout }) => !isTimeout));
-    // Many steps have a deadline of one second, which a busy host can miss. Retry those once.
-    for (const { report } of failures) t.diagnostic(`retrying after a timeout: ${report}`);
-    const timedOut = failures.map(({ transcript }) => transcript);
-    assertNoFailures(await replay(timedOut, stock));
+  test(`golden transcripts: ${stock === "" ? "only our binaries" : `stock ${stock}`}`, async () => {
+    const failures = await replay(stock);
+    assert.ok(failures.length === 0, [ADVICE, ...failures].join("\n\n"));
   });
 }

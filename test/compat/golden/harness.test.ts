@@ -10,7 +10,6 @@ import { Normalizer } from "./normalize.ts";
 import { protobufLines } from "./protobuf-text.ts";
 import { runTranscript } from "./run-transcript.ts";
 import { replaceInTable, tableLength } from "./tables.ts";
-import { startsWithTimeout } from "./timeouts.ts";
 import { parseTranscript, showTranscript, splitWords } from "./transcript.ts";
 
 const text = [
@@ -254,25 +253,6 @@ test("known differences apply only to their steps", () => {
   assert.equal(found!.knownReason, "because of this");
   assert.deepEqual(staleKnown(known, [found!], ["t", "u"]), [known[1]]);
   assert.deepEqual(staleKnown(known, [], ["t"]), [known[0]]);
-});
-
-test("a transcript is retried only if its first difference is an unexpected timeout", () => {
-  const difference = (expected: string, actual: string) => ({
-    transcript: "ctl-put",
-    number: "001",
-    command: "etcdctl put a 1",
-    expected: [expected],
-    actual: [actual],
-    knownReason: undefined,
-  });
-  const deadline = "| Error: context deadline exceeded";
-  const timeout = difference("| OK", deadline);
-  const mismatch = difference("| OK", "| ok");
-  assert.equal(startsWithTimeout([timeout, mismatch]), true);
-  assert.equal(startsWithTimeout([difference("exit: 0", "exit: killed by SIGKILL")]), true);
-  assert.equal(startsWithTimeout([mismatch, timeout]), false);
-  assert.equal(startsWithTimeout([difference(deadline, "| OK")]), false);
-  assert.equal(startsWithTimeout([difference(deadline, `${deadline}!`)]), false);
 });
 
 test("running a transcript returns the actual output, not the recorded one", async () => {

@@ -3,7 +3,6 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { request } from "./raw-http.ts";
-import { TimeoutError } from "./timeouts.ts";
 
 const TIMEOUT_MS = 60_000;
 
@@ -29,7 +28,7 @@ export class Leases {
       const [id, ...more] = (await this.ids()).filter((leaseId) => !before.includes(leaseId));
       if (more.length > 0) throw new Error(`${more.length + 1} leases were granted, not one`);
       if (id !== undefined) return id;
-      if (performance.now() > deadline) throw new TimeoutError("no lease was granted");
+      if (performance.now() > deadline) throw new Error("no lease was granted");
       await sleep(50);
     }
   }

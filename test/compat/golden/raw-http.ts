@@ -2,7 +2,6 @@
 // response with its headers in their original order.
 
 import { connect } from "node:net";
-import { TimeoutError } from "./timeouts.ts";
 
 interface HttpRequest {
   readonly port: number;
@@ -25,7 +24,7 @@ export function request(options: HttpRequest): Promise<HttpResponse> {
   return new Promise((resolve, reject) => {
     const socket = connect(options.port, "127.0.0.1");
     let received = Buffer.alloc(0);
-    const timer = setTimeout(() => socket.destroy(new TimeoutError("timeout")), options.timeoutMs);
+    const timer = setTimeout(() => socket.destroy(new Error("timeout")), options.timeoutMs);
     const settle = (closed: boolean): void => {
       const response = parse(received, options.method === "HEAD", closed);
       if (response === undefined) {

@@ -16,7 +16,6 @@ import { prepareHttp } from "./prepare-http.ts";
 import { performHttp } from "./run-http.ts";
 import { type Hooks, option, type Programs, runProgram, type StepContext } from "./run-program.ts";
 import { Servers } from "./servers.ts";
-import { reportsTimeout, TimeoutError } from "./timeouts.ts";
 import { type Item, type Step, splitWords } from "./transcript.ts";
 
 /** Each member needs a client port and a peer port. One more port is reserved but stays closed. */
@@ -95,9 +94,11 @@ class TranscriptRunner {
     else if (verb === "cluster") await servers.startCluster();
     else if (verb === "join") await servers.join(Number(words[0]));
     else if (verb === "version") await servers.untilVersion(words[0] ?? "");
-    else if (verb === "lead") await servers.makeLeader(Number(words[0]));
     else if (verb === "stop") await servers.stop(Number(words[0] ?? 1));
-    else if (verb === "wait") await sleep(Number(words[0]) * 1000);
+    else if (verb === "synced") await servers.untilSynced(Number(words[0]));
+    else if (verb === "leaderless") await servers.untilLeaderless();
+    else if (verb === "additions") await servers.untilAdditions(words[0] === "allowed");
+    else if (verb === "next-second") await untilSecond(() => true);
     else if (verb === "interrupt") await this.#background.end(words[0] ?? "", "SIGINT");
     else if (verb === "await") await this.#background.end(words[0] ?? "");
     else if (verb === "lease") await this.#grantLease(words[0] ?? "", Number(words[1]));
@@ -182,30 +183,28 @@ class TranscriptRunner {
   /**
    * Adds a member. Its ID depends on the current second, and must sort last and print at the usual
    * width, so we wait for a suitable second. If the command runs too late, we remove the member and
-   * try again. A retry is also needed if the cluster rejects the change because its members have
-   * just reconnected.
+   * add it again. If the command fails, its output is returned for the comparison.
    */
   async #add(step: Step, name: string): Promise<string[]> {
     const servers = await this.#servers;
     const peerUrls = this.#normalizer.expand(step.command).match(/http:[^, ]+/g) ?? [];
-    let output: string[] = [];
     for (let attempt = 0; attempt < ADD_ATTEMPTS; attempt++) {
+      await servers.untilAdditions(/* areAllowed */ true);
       const before = await servers.memberIds();
       const isGood = (id: bigint): boolean =>
         hasStandardWidth(id) && before.every((memberId) => memberId < id);
       await untilSecond((second) => isGood(addedMemberId(peerUrls, second)));
       let id: bigint | undefined;
-      output = await this.#run(step, {
+      const output = await this.#run(step, {
         onExited: async () => {
           id = (await servers.memberIds()).find((memberId) => !before.includes(memberId));
           if (id !== undefined) this.#normalizer.register(id, name);
         },
       });
-      if (id === undefined) continue;
-      if (isGood(id)) return output;
+      if (id === undefined || isGood(id)) return output;
       await this.#runUnrecorded(`etcdctl member remove ${id.toString(16)}`, []);
     }
-    throw new Error(`${step.command} added no member: ${output.join("\n")}`);
+    throw new Error(`${step.command} missed its second ${ADD_ATTEMPTS} times`);
   }
 
   async close(): Promise<void> {
@@ -218,9 +217,7 @@ class TranscriptRunner {
     const step = { kind: "step", number: "", command, input, output: [] } as const;
     const output = await this.#run(step);
     // The following steps depend on this one, so it must succeed.
-    if (output.at(-1) === "exit: 0") return;
-    const message = `do: ${command}\n${output.join("\n")}`;
-    throw reportsTimeout(output) ? new TimeoutError(message) : new Error(message);
+    if (output.at(-1) !== "exit: 0") throw new Error(`do: ${command}\n${output.join("\n")}`);
   }
 }
 

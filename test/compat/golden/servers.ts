@@ -1,16 +1,16 @@
 // The servers of a transcript: one server or a cluster of three, and the members that join later.
 // Transcripts change the membership with their own commands, and number the members from 1.
 
+import assert from "node:assert/strict";
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { NotReadyError } from "../../support/member-process.ts";
 import { type ClusterMember, ProcessCluster } from "../../support/process-cluster.ts";
-import { TimeoutError } from "./timeouts.ts";
+import { eventually } from "../../support/until.ts";
 
 const CLUSTER = [1, 2, 3];
 const VERSION_MS = 30_000;
-const LIST_MS = 5000;
+const CALL = { timeoutMs: 5000 };
 const STOP_MS = 60_000;
 
 type JsonResponse = Readonly<Record<string, unknown>>;
@@ -75,18 +75,13 @@ export class Servers {
   async startCluster(): Promise<void> {
     for (const number of CLUSTER) this.#spawn(number, CLUSTER, "new");
     for (const number of CLUSTER) await this.#untilReady(number);
-    await this.makeLeader(1);
+    await this.#cluster.makeLeader(this.#member(1));
   }
 
   /** Starts a member that was added as a learner. */
   async join(number: number): Promise<void> {
     this.#spawn(number, [...CLUSTER, number], "existing");
     await this.#untilReady(number, /* isLearner */ true);
-  }
-
-  /** Moves leadership to this member. @throws Error when that fails */
-  async makeLeader(number: number): Promise<void> {
-    await this.#cluster.makeLeader(this.#member(number));
   }
 
   /**
@@ -100,18 +95,54 @@ export class Servers {
       return etcdcluster === version && storage === version;
     };
     for (;;) {
-      const all = await Promise.all(
-        this.#cluster.members.filter(({ isStopped }) => !isStopped).map(agrees),
-      );
+      const all = await Promise.all(this.#started.map(agrees));
       if (all.every(Boolean)) return;
       if (performance.now() > deadline)
-        throw new TimeoutError(`the cluster version did not become ${version}`);
+        throw new Error(`the cluster version did not become ${version}`);
       await sleep(100);
     }
   }
 
+  /**
+   * Waits until this member leads and commits writes, and all members know that and have applied
+   * its log. The probe deletes a key that does not exist, so the revision stays the same.
+   */
+  async untilSynced(leaderNumber: number): Promise<void> {
+    const leader = this.#member(leaderNumber);
+    await eventually(() => leader.client.kv.deleteRange({ key: Buffer.from("no-such-key") }, CALL));
+    const { header, raftIndex } = await leader.status();
+    for (const member of this.#started) {
+      await eventually(async () => {
+        const { name } = member.config;
+        const status = await member.status();
+        assert.equal(status.leader, header!.memberId, `${name} does not follow m${leaderNumber}`);
+        assert.ok(status.raftAppliedIndex >= raftIndex, `${name} has not applied ${raftIndex}`);
+      });
+    }
+  }
+
+  /** Waits until the first member has noticed that the quorum is lost. */
+  async untilLeaderless(): Promise<void> {
+    await eventually(async () => {
+      assert.equal((await this.#member(1).status()).leader, 0n, "m1 still has a leader");
+    });
+  }
+
+  /**
+   * Waits until the first member's `--strict-reconfig-check` allows or rejects additions, which
+   * depends on how long its peers have been connected. The probe adds a peer URL that is in use, so
+   * it fails either way, and its error shows whether it passed the check.
+   */
+  async untilAdditions(areAllowed: boolean): Promise<void> {
+    const { client, config } = this.#member(1);
+    const peerURLs = [config.peerUrl];
+    const message = areAllowed ? /Peer URLs already exists/ : /unhealthy cluster/;
+    const probe = () => client.cluster.memberAdd({ peerURLs }, CALL);
+    await eventually(() => assert.rejects(probe, { message }));
+  }
+
   async memberIds(): Promise<bigint[]> {
-    const { members } = await this.#member(1).client.cluster.memberList({}, { timeoutMs: LIST_MS });
+    const { members } = await this.#member(1).client.cluster.memberList({}, CALL);
     return members.map(({ id }) => id);
   }
 
@@ -128,6 +159,10 @@ export class Servers {
 
   async stopAll(): Promise<void> {
     await Promise.all(this.#cluster.members.map((member) => member.stopOrKill(STOP_MS)));
+  }
+
+  get #started(): ClusterMember[] {
+    return this.#cluster.members.filter(({ isStopped }) => !isStopped);
   }
 
   #member(number: number): ClusterMember {
@@ -159,11 +194,7 @@ export class Servers {
       if (!/^\d/.test(`${etcdcluster}`) || storage !== etcdcluster) return false;
       return isLearner || (await getJson(member, "/health"))["health"] === "true";
     };
-    try {
-      await member.untilReady(isReady);
-    } catch (error) {
-      throw error instanceof NotReadyError ? new TimeoutError(error.message) : error;
-    }
+    await member.untilReady(isReady);
   }
 }
 

@@ -1,6 +1,9 @@
 // A transcript is a list of commands with the output of the stock binaries. One text file holds
 // both the script and the expected output, so recording it again produces a reviewable diff.
 //
+// A transcript never pauses for a fixed time, but waits for a condition, such as `do: synced 1`. A
+// step shortens `--command-timeout` only if no server has to respond within it.
+//
 //     # a comment
 //     do: server --quota-backend-bytes 2097152      runs before the next step, not recorded
 //
