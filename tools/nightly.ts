@@ -47,7 +47,11 @@ const NIGHTLY_JOBS: readonly Job[] = [
     command: `${SIM} --from $QUORATE_TEST_SEED --seeds 100 --jobs 2 --quiet --coverage`,
   },
   { name: "parity", command: `${E2E} parity --seeds 3`, needs: FAULT_TOOLS },
-  { name: "etcd-robustness", command: `${E2E} robustness`, needs: { ...IPROUTE, nft: "nftables" } },
+  {
+    name: "etcd-robustness",
+    command: `${E2E} robustness`,
+    needs: { ...IPROUTE, nft: "nftables", setpriv: "util-linux" },
+  },
   { name: "kubernetes", command: `${E2E} kubernetes` },
   {
     name: "patroni",
