@@ -44,7 +44,7 @@ const NIGHTLY_JOBS: readonly Job[] = [
   // `.ci/run` has the seeds that have found bugs.
   {
     name: "simulator",
-    command: `${SIM} --from $QUORATE_TEST_SEED --seeds 100 --jobs 2 --quiet --coverage`,
+    command: `${SIM} --from $QUORATE_TEST_SEED --seeds 200 --jobs 2 --quiet --coverage`,
   },
   { name: "parity", command: `${E2E} parity --seeds 3`, needs: FAULT_TOOLS },
   {
