@@ -44,7 +44,7 @@ function nodeCommand(): string[] {
   return [join(path, loader), "--library-path", path, process.execPath];
 }
 
-/** Fuzzes one target. Returns false if the fuzzer found a failing input or could not start. */
+/** Fuzzes one target. Returns false if the fuzzer found a failing input or crashed. */
 async function fuzz(name: string, seconds: string): Promise<boolean> {
   const corpus = join(workDir, "corpus", name);
   mkdirSync(corpus, { recursive: true });
@@ -82,7 +82,9 @@ async function fuzz(name: string, seconds: string): Promise<boolean> {
     `-artifact_prefix=${join(workDir, name)}-`,
     "-print_final_stats=1",
   ];
-  return spawnSync(program!, args, { cwd: workDir, stdio: "inherit" }).status === 0;
+  const { error, status } = spawnSync(program!, args, { cwd: workDir, stdio: "inherit" });
+  if (error !== undefined) throw error;
+  return status === 0;
 }
 
 const { values, positionals } = parseArgs({
