@@ -22,6 +22,7 @@ import { verifySteps } from "./verify.ts";
 /**
  * The amount by which the file grows (bbolt's AllocSize). A file smaller than this doubles in size
  * instead.
+ * @atLeast 512 A file whose size is not a multiple of 512 is taken for a backup with a checksum.
  */
 const GROWTH_BYTES = 16 << 20;
 const MIN_FILE_BYTES = 32 << 10;

@@ -9,10 +9,11 @@ import { DamageSimulation } from "./simulation.ts";
 const SEED_COUNT = Number(process.env["DAMAGE_SEEDS"] ?? scaled(4, 200));
 /**
  * In the first two, the member starts from an index checkpoint, and a later record is damaged. In
- * the third, a purged segment is the only sign that the WAL has lost its end. In the last two,
- * a single member finds the damage only after it has started.
+ * the third, a purged segment is the only sign that the WAL has lost its end. In the next two,
+ * a single member finds the damage only after it has started. In the last, a tiny growth step gave
+ * the database the size of a backup.
  */
-const REGRESSION_SEEDS = [950491739, 950491971, 472882248, 472881412, 472881805];
+const REGRESSION_SEEDS = [950491739, 950491971, 472882248, 472881412, 472881805, 554782139];
 
 for (const seed of [
   ...REGRESSION_SEEDS,
