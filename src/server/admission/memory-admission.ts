@@ -205,6 +205,11 @@ export class MemoryAdmission {
     return { limitBytes: usage.limitBytes, headroomBytes, pressure };
   }
 
+  /** Sets the budgets before the first tick, by which a follower may have applied a lot. */
+  start(): void {
+    this.update();
+  }
+
   /** Called on every tick. */
   update(): void {
     const { clock, memory, mvcc } = this.#deps;

@@ -388,6 +388,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     watchScheduler,
     cluster.versionMonitor,
     integrity.scrubber,
+    admission.memory,
     maintenance.compactor,
     snapshots.checkpointer,
     integrity.corruption,

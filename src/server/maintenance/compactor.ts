@@ -7,7 +7,8 @@
 // what is left to delete. Garbage alone is not debt: a compaction of any size that deletes faster
 // than clients write has none. Flow control (admission/flow-control.ts) slows down writes when the
 // debt exceeds the allowance. That does not help a follower which is catching up, because its
-// writes have been committed already, so applying them pauses at a multiple of the allowance.
+// writes have been committed already, so applying them pauses at a multiple of the allowance. It
+// also pauses if history outgrows its memory budget meanwhile, which long keys can do much earlier.
 //
 // Slowing down writes would not help a compaction that waits for readers of the old revisions, so
 // that wait adds no debt, and a long one cuts earlier debt to the allowance. Instead, the reads are
@@ -35,6 +36,7 @@ import { dbSizeLogFields } from "../../storage/defragmentation.ts";
 import { Errors } from "../../wire/errors.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import type { RpcError } from "../../wire/status.ts";
+import type { MemoryAdmission } from "../admission/memory-admission.ts";
 import type { SpaceBudget } from "../admission/space-budget.ts";
 import { type MemberOptions, scaleToMemory } from "../options.ts";
 
@@ -45,6 +47,12 @@ import { type MemberOptions, scaleToMemory } from "../options.ts";
 const REPAYMENT_RATIO = 0.75;
 /** Applying pauses at this multiple of the allowance. Flow control is at its maximum from 2 on. */
 const OVERLOAD_DEBT_RATIO = 3;
+/**
+ * Applying also pauses when the memory of history exceeds its budget, or its size before the
+ * compaction if that is more, by this fraction of the budget. Twice the budget would fill the
+ * memory up to the warning watermark.
+ */
+const OVERLOAD_MEMORY_RATIO = 0.5;
 /** Retry delay while the revisions to delete are still needed by readers. */
 const BLOCKED_RETRY_MS = 10;
 /** How long a streamed response of compacted history may block a compaction in any case. */
@@ -81,6 +89,7 @@ interface CompactorDeps {
   readonly backend: Backend;
   readonly debtAllowanceBytes: number;
   readonly budget: Pick<SpaceBudget, "tightest" | "pressure" | "maxDeletionsPerCommit">;
+  readonly memory: Pick<MemoryAdmission, "maxHistoryBytes">;
   /** Reports whether writes are waiting for the space that compaction frees. */
   readonly hasWaitingWrites: () => boolean;
 }
@@ -105,6 +114,8 @@ export class Compactor {
   readonly #measured = { writtenBytes: 0, deletedBytes: 0 };
   /** True while clients' writes add to the debt. */
   #accruesDebt = false;
+  /** `Mvcc.historyMemoryBytes` when the compactor was last idle. */
+  #initialHistoryMemoryBytes = 0;
   #afterOverload: (() => void) | undefined;
 
   constructor(deps: CompactorDeps) {
@@ -210,8 +221,15 @@ export class Compactor {
 
   /** True while the compaction is too far behind, and can catch up if no entries are applied. */
   get isOverloaded(): boolean {
-    const maxBytes = OVERLOAD_DEBT_RATIO * this.#deps.debtAllowanceBytes;
-    return this.#accruesDebt && this.measureDebt() > maxBytes;
+    if (!this.#accruesDebt) return false;
+    const { debtAllowanceBytes, memory, state } = this.#deps;
+    const maxMemoryBytes =
+      Math.max(this.#initialHistoryMemoryBytes, memory.maxHistoryBytes) +
+      OVERLOAD_MEMORY_RATIO * memory.maxHistoryBytes;
+    return (
+      this.measureDebt() > OVERLOAD_DEBT_RATIO * debtAllowanceBytes ||
+      state.mvcc.historyMemoryBytes > maxMemoryBytes
+    );
   }
 
   /** Calls `task` once `isOverloaded` is false, possibly immediately. Only one task can wait. */
@@ -223,6 +241,7 @@ export class Compactor {
 
   readonly #isUrgent = (): boolean =>
     this.#expediteCount > 0 ||
+    this.#afterOverload !== undefined ||
     this.#debtBytes > this.#deps.debtAllowanceBytes ||
     this.#deps.budget.pressure > 1 ||
     this.#deps.hasWaitingWrites();
@@ -232,6 +251,7 @@ export class Compactor {
     const { compaction } = state;
     for (;;) {
       yield* this.#changed.until(() => compaction.current !== undefined);
+      this.#initialHistoryMemoryBytes = state.mvcc.historyMemoryBytes;
       // `wake` is called while an entry is being applied.
       yield* nextIteration(clock);
       const pace = pacer.begin(this.#isUrgent);

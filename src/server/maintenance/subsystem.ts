@@ -47,6 +47,7 @@ export function createMaintenance(
     pacer,
     debtAllowanceBytes: debtAllowanceBytes(core.options, core.state.quota.quotaBytes),
     budget,
+    memory,
     hasWaitingWrites: () => writeQueue.isWaitingForSpace || memory.needsCompaction,
   });
   const defragmenter = new Defragmenter({

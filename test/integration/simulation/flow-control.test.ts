@@ -151,6 +151,22 @@ test("a follower applies entries no faster than it compacts, and catches up afte
   assert.ok(cluster.until(() => follower.mvcc.currentRevision >= revision));
 });
 
+test("a follower's history does not outgrow its memory budget during a compaction", () => {
+  const load = new Load(3);
+  const { cluster, leader } = load;
+  const follower = load.followers[0]!;
+  load.run(2);
+  const { mvcc, memory } = follower;
+  memory.maxHistoryBytes = 1000;
+  load.limitDeletions(follower, 20);
+  const maxBytes = mvcc.historyMemoryBytes + memory.maxHistoryBytes;
+  assert.ok(load.run(1) > 90);
+  assert.ok(mvcc.historyMemoryBytes < maxBytes, `${mvcc.historyMemoryBytes} of ${maxBytes} bytes`);
+  const revision = leader.mvcc.currentRevision;
+  Reflect.deleteProperty(follower.state.compaction, "step");
+  assert.ok(cluster.until(() => mvcc.currentRevision >= revision));
+});
+
 test("a slow WAL is not apply lag", () => {
   const { cluster, followers } = new Load(3);
   cluster.world.machine(BigInt(cluster.numberOf(followers[0]!))).disk.syncMs = [600, 600];

@@ -8,9 +8,9 @@ import { type SpacePlan, simulateSpace } from "./simulation.ts";
 const SEED_COUNT = Number(process.env["SPACE_SEEDS"] ?? scaled(2, 300));
 /**
  * On a full disk, these found a tombstone journal, two compactions and a WAL write that exited. In
- * the last one, a follower filled its disk while it caught up.
+ * the last two, a follower filled its disk or its memory while it caught up.
  */
-const KEPT_SEEDS = [2018, 142, 710202, 720182, 731148];
+const KEPT_SEEDS = [2018, 142, 710202, 720182, 731148, 153612552];
 const PLAIN: SpacePlan = {
   size: 1,
   liveRatio: 0.1,
