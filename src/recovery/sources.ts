@@ -8,6 +8,7 @@ import {
   readCommits,
   verifyCommit,
 } from "../server/recovery/inspect/inspection.ts";
+import { pageEvidence } from "../server/recovery/inspect/leaf-merge.ts";
 import { type PageScan, scanPages } from "../server/recovery/inspect/page-scan.ts";
 import { findLoss, isForeign } from "../server/recovery/plan.ts";
 import { memberPaths } from "../storage/data-dir.ts";
@@ -79,7 +80,7 @@ export function* readSources(
   const pages = yield* scanFile(deps, inspection, databasePath, database !== undefined);
   const snapshot =
     snapshotPath === undefined ? undefined : yield* verifyFile(deps, snapshotPath, "the snapshot");
-  const walLoss = findLoss({ ...inspection, pages })?.problem;
+  const walLoss = findLoss({ ...inspection, pages: pageEvidence(pages) })?.problem;
   const lastIndex = Math.min(options.lastIndex, lastCurrentIndex(inspection, pages));
   const sources = {
     ...options,

@@ -8,7 +8,7 @@ import { ProgressLine } from "../common/progress-line.ts";
 import type { UtlDeps } from "./utl-session.ts";
 
 /** @fixed because a full collection takes up to 100 ms */
-const MAX_GROWTH_BYTES = 32 << 20;
+const MAX_GROWTH_BYTES = 16 << 20;
 /** @fixed because each check reads a file in /proc */
 const CHECK_INTERVAL_MS = 50;
 

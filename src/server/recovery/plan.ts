@@ -17,7 +17,6 @@ import { memberPaths } from "../../storage/data-dir.ts";
 import { Records } from "../../storage/local-record-table.ts";
 import { reachFrom, termAt } from "../../storage/wal/scan.ts";
 import { type Commit, type Inspection, lastAppliedIndex } from "./inspect/inspection.ts";
-import { pageEvidence } from "./inspect/leaf-merge.ts";
 
 export interface Damage {
   readonly path: string;
@@ -139,7 +138,7 @@ export function findLoss(inspection: Inspection): Damage | undefined {
   }
   // A usable database is more reliable than the other files, which may be from another log.
   if (pages === undefined && appliedIndex > 0) return undefined;
-  const { index, term: pageTerm, revision } = pageEvidence(pages);
+  const { index, term: pageTerm, revision } = pages ?? { index: 0, term: 0, revision: 0 };
   const { snapFile, droppedIndex } = inspection;
   const evidence = [
     index > wal.lastIndex && `a page of ${database.path} has applied entry ${index}`,

@@ -34,7 +34,8 @@ import type { MemberOptions } from "../../options.ts";
 import { replayMembers, snapFileMembers } from "../../snapshots/logged-members.ts";
 import { findV2Keys } from "../../snapshots/v2-data.ts";
 import { skippingBadBlocks, unlessDamaged, withFile } from "./damaged-reads.ts";
-import { type PageScan, scanPages } from "./page-scan.ts";
+import { type PageEvidence, pageEvidence } from "./leaf-merge.ts";
+import { scanPages } from "./page-scan.ts";
 
 /**
  * A larger file may have data, even if its meta pages lead to none.
@@ -96,8 +97,8 @@ export interface Inspection {
   readonly entries: readonly WalEntry[];
   /** The keys of etcd's v2 store, which would be lost if the database were replaced. */
   readonly v2Keys: readonly string[];
-  /** Undefined if the database is usable. */
-  readonly pages: PageScan | undefined;
+  /** Undefined if the database is usable. The scan is not kept, because it can take 50 MB. */
+  readonly pages: PageEvidence | undefined;
   readonly snapFile: ReturnType<typeof lastSnapFile>;
   /** The last committed entry in the `*.wal.broken` files, which etcd leaves when it truncates. */
   readonly droppedIndex: number;
@@ -186,7 +187,7 @@ export function* inspect(
     pages:
       verified && !isSetAside
         ? undefined
-        : yield* scanPages(path, { disk, wal, isWellFormed: false }),
+        : pageEvidence(yield* scanPages(path, { disk, wal, isWellFormed: false })),
     snapFile: lastSnapFile(disk, options),
     droppedIndex: broken.hardState?.commit ?? 0,
     records: readOwnRecords(localRecordsOf(realDisk, options), ids, wal),

@@ -90,9 +90,14 @@ export function* mergeLeaves(
   }
 }
 
-/** Returns the newest entry and revision in the pages, which can reveal lost writes. */
-export function pageEvidence(scan?: PageScan): { index: number; term: number; revision: number } {
-  const { roots = [], leaves = [] } = scan ?? {};
+/** The newest entry and revision in a file's pages, which can reveal lost writes. 0 is unknown. */
+export interface PageEvidence {
+  readonly index: number;
+  readonly term: number;
+  readonly revision: number;
+}
+
+export function pageEvidence({ roots, leaves }: PageScan): PageEvidence {
   // A flipped bit is no evidence. Quorate stores the index twice, and a put its revision.
   const [root, previous] = roots;
   const isGarbled = root?.hasChecksums && verifiedRecordsChecksum(root) === undefined;
