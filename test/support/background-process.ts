@@ -3,8 +3,11 @@
 
 import { spawn } from "node:child_process";
 
-/** A process that runs for longer is assumed to hang, and is killed. */
-const MAX_RUN_TIME_MS = 300_000;
+/**
+ * A process that runs for longer is assumed to hang, and is killed. One that holds a mounted volume
+ * runs as long as the test's whole workload.
+ */
+const MAX_RUN_TIME_MS = 30 * 60_000;
 /** How much of the arguments an error quotes. */
 const QUOTED_CHARACTERS = 400;
 
@@ -28,10 +31,10 @@ export function startBackgroundProcess(
     let output = "";
     const exited = new Promise<string>((resolveEnd, rejectEnd) => {
       child.once("error", reject);
-      child.once("close", (status) => {
+      child.once("close", (status, signal) => {
         clearTimeout(timer);
         const error = new Error(
-          `${binary} ${args.join(" ").slice(0, QUOTED_CHARACTERS)} exited with ${status}`,
+          `${binary} ${args.join(" ").slice(0, QUOTED_CHARACTERS)} exited with ${status ?? signal}`,
         );
         if (status === 0) resolveEnd(output.slice(output.indexOf("\n") + 1));
         else rejectEnd(error);
