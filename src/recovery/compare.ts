@@ -31,7 +31,7 @@ export function* compareWithLog(
   inspection: Inspection,
   scratch: Scratch,
   { isWellFormed, ...position }: Position & { readonly isWellFormed: boolean },
-): Steps<LogComparison> {
+): Steps<Omit<LogComparison, "matchingRecords">> {
   const { index, term } = position;
   const loggedTerm = termAt(inspection.wal, index) ?? term;
   // The WAL may have lost the write in which a later leader replaced its last entries.

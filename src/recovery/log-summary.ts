@@ -182,6 +182,10 @@ export class LogSummary {
     this.#revisions = tails.map((at) => revisions[at]!);
   }
 
+  get matchCount(): number {
+    return this.#indexes.length;
+  }
+
   get lastMatchedIndex(): number {
     return this.#indexes.at(-1) ?? 0;
   }

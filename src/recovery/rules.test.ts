@@ -46,6 +46,7 @@ test("findLogMismatch", () => {
     lastRequest: "unknown",
     hasOlderTerm: false,
     matchingKeys: 0,
+    matchingRecords: 0,
     differingKeys: 0,
   };
   const cases: [Partial<LogComparison>, RegExp][] = [
@@ -55,6 +56,8 @@ test("findLogMismatch", () => {
     [{ lastRequest: "same", differingKeys: 100 }, /^none/],
     [{ differingKeys: 2 }, /^none/],
     [{ differingKeys: 3, matchingKeys: 2 }, /lacks most/],
+    [{ differingKeys: 18, matchingKeys: 2, matchingRecords: 700 }, /^none/],
+    [{ differingKeys: 18, matchingKeys: 2, matchingRecords: 5 }, /lacks most/],
     [{ differingKeys: 50, matchingKeys: 50 }, /^none/],
   ];
   for (const [facts, expected] of cases)

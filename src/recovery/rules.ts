@@ -64,15 +64,21 @@ export interface LogComparison {
   /** Of the keys that the entries put, how many have such a value in the file, and how many not. */
   readonly matchingKeys: number;
   readonly differingKeys: number;
+  /**
+   * How many of the WAL's writes were found in the file's pages, if those were salvaged. A power cut
+   * can leave etcd's file well-formed without its last writes, which are the ones that the keys show.
+   */
+  readonly matchingRecords: number;
 }
 
 /** Returns why a file and the WAL visibly do not belong together, as a clause about the file. */
 export function findLogMismatch(comparison: LogComparison): string | undefined {
-  const { lastRequest, hasOlderTerm, matchingKeys, differingKeys } = comparison;
+  const { lastRequest, hasOlderTerm, matchingKeys, differingKeys, matchingRecords } = comparison;
   if (hasOlderTerm) return "its last entry is from an earlier term than the WAL's";
   if (lastRequest === "different") return "its last request is not the one in the WAL";
   if (lastRequest === "same") return undefined;
-  const lacksMost = differingKeys >= MIN_DIFFERING_KEYS && differingKeys > matchingKeys;
+  const lacksMost =
+    differingKeys >= MIN_DIFFERING_KEYS && differingKeys > Math.max(matchingKeys, matchingRecords);
   return lacksMost ? "it lacks most of the writes that it should have from the WAL" : undefined;
 }
 

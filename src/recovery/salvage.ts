@@ -176,7 +176,7 @@ function* checkPagesFitLog(
   deps: RebuildDeps,
   sources: Sources,
   scratch: Scratch,
-  { root, index, scan }: Copied,
+  { root, index, scan, log }: Copied,
 ): Task<boolean> {
   // A damaged term or request ID must not pass for another WAL's.
   const { term = 0, requestId = 0 } = checksumOf(root) === "valid" ? root! : {};
@@ -187,6 +187,7 @@ function* checkPagesFitLog(
     term,
     requestId,
     isWellFormed,
+    matchingRecords: log.matchCount,
   });
 }
 

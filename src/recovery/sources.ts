@@ -183,10 +183,15 @@ export function* checkFitsLog(
   { clock }: RebuildDeps,
   sources: Pick<Sources, "inspection" | "databasePath">,
   scratch: Scratch,
-  file: Position & { readonly source: "database" | "snapshot"; readonly isWellFormed: boolean },
+  file: Position & {
+    readonly source: "database" | "snapshot";
+    readonly isWellFormed: boolean;
+    /** See `LogComparison`. Default: 0. */
+    readonly matchingRecords?: number;
+  },
 ): Task<boolean> {
   const comparison = yield* runInSlices(clock, compareWithLog(sources.inspection, scratch, file));
-  const mismatch = findLogMismatch(comparison);
+  const mismatch = findLogMismatch({ ...comparison, matchingRecords: file.matchingRecords ?? 0 });
   if (mismatch !== undefined) throw mismatchError(sources, file.source, mismatch);
   return comparison.lastRequest === "same";
 }
