@@ -21,7 +21,8 @@ export async function history(client: Client): Promise<string[]> {
     for (const prevKv of [true, false]) {
       const stream = await client.watch.watch({ timeoutMs: WAIT_MS });
       const range = { key: Buffer.from(key), rangeEnd: Buffer.from(rangeEnd) };
-      const startRevision = compactRevision + 1;
+      // It is -1 before the first compaction, and a watch from 0 would race with the put below.
+      const startRevision = Math.max(1, compactRevision + 1);
       stream.send({ createRequest: { ...range, startRevision, prevKv } });
       lines.push(`from ${startRevision}, prevKv ${prevKv}`);
       // When the watcher receives this last change, it has received all earlier ones.

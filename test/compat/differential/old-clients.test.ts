@@ -11,6 +11,8 @@ import { type TestContext, test } from "node:test";
 import fc from "fast-check";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { gatewayRoutes } from "../../../src/net/gateway/gateway.ts";
+import { decodeAuthRoleGetResponse } from "../../../src/wire/generated/codecs/rpc-auth.ts";
+import { decodeDeleteRangeRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
 import { JsonMessageReader } from "../../../src/wire/json/message-reader.ts";
 import { Code } from "../../../src/wire/status.ts";
 import { type EtcdRelease, etcdBinary } from "../../../tools/stock.ts";
@@ -226,6 +228,8 @@ for (const release of ["3.4", "3.5.1"] as const) {
       // These responses have gained fields or entries, or the method is new.
       if (/\/(HashKV|Alarm|AuthStatus)$/.test(call.path)) continue;
       if (call.path.endsWith("/RoleGet") && Buffer.from(call.message).includes("root")) continue;
+      // etcd 3.4 permits some of these, which later releases deny. They delete nothing.
+      if (call.path.endsWith("/DeleteRange") && isReversed(call.message)) continue;
       const [stock, ours] = clients.get(user)!;
       const actual = await describeCall(ours!.engine, call);
       // The old releases lack these checks, and would execute the request.
@@ -237,7 +241,12 @@ for (const release of ["3.4", "3.5.1"] as const) {
       if (expected.includes("permission denied") && !actual.includes("permission denied")) continue;
       const isMistake = [expected, actual].every((text) => TXN_MISTAKE.test(text));
       if (call.path.endsWith("/Txn") && isMistake) continue;
-      assert.equal(actual, expected, `${user}: ${call.path} ${hex(call.message)}`);
+      const normalize = call.path.endsWith("/RoleGet") ? sortPermissions : String;
+      assert.equal(
+        normalize(actual),
+        normalize(expected),
+        `${user}: ${call.path} ${hex(call.message)}`,
+      );
     }
   });
 }
@@ -284,3 +293,19 @@ test("a cluster still serves old clients after a restore", OPTIONS, async (conte
   const { body } = await send(restored.members[0]!, { path: "/v3/kv/put", body: "{}" });
   assert.equal(Reflect.get(body as object, "error"), "etcdserver: key is not provided");
 });
+
+/** Reports whether a DeleteRangeRequest ends before it begins. An end of "\0" means no end. */
+function isReversed(message: Uint8Array): boolean {
+  const { key, rangeEnd } = decodeDeleteRangeRequest(message);
+  return rangeEnd.some((byte) => byte !== 0) && Buffer.compare(rangeEnd, key) < 0;
+}
+
+/** Permissions with the same key have no defined order, because etcd's sort is not stable. */
+function sortPermissions(description: string): string {
+  return description.replace(/(?<=^revision \d+: )\w+$/, (response) =>
+    decodeAuthRoleGetResponse(Buffer.from(response, "hex"))
+      .perm.map(({ permType, key, rangeEnd }) => `${hex(key)}-${hex(rangeEnd)}:${permType}`)
+      .sort()
+      .join(" "),
+  );
+}
