@@ -60,6 +60,8 @@ function tryRemoval(cluster: SimCluster, victim: SimNode, nemesis: Nemesis): voi
     const reported = members.find(({ id }) => id === repairing?.id);
     if (members.some(({ reachable }) => !reachable) || reported?.report?.quarantined !== true)
       return;
+    // A learner's copy does not count toward the majority, so the removal may be safe.
+    if (members.some(({ role }) => role === "learner")) return;
     const request = encodeMemberRemoveRequest({ id: removed.memberId! });
     operator.send(`remove m${removed.number}`, Paths.Cluster.MemberRemove, request, (result) => {
       cluster.count("check removal during repair");
