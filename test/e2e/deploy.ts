@@ -177,8 +177,12 @@ async function migrateControlPlane(): Promise<void> {
   // kubeadm renames the experimental flags for a newer image, so only the image can be compared.
   const image = (): string => /image: .*/.exec(manifest())![0];
   const migrated = image();
+  const pid = (await node.run("pgrep -x etcd")).trim();
   await node.configureEtcd(parse(guideCode("kubeadm", "Create a cluster", "yaml")).etcd);
   assert.equal(image(), migrated);
+  // The new flags make the kubelet replace the pod.
+  await node.until(`! kill -0 ${pid}`);
+  await node.until("kubectl get configmaps,statefulsets,namespaces");
 }
 
 async function quickStart(): Promise<void> {
