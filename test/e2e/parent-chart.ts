@@ -189,7 +189,7 @@ function bitnamiLookalike(namespace: string): object[] {
     `http://${pod}.shop-etcd-headless.${namespace}.svc.cluster.local:${port}`;
   const container = {
     name: "etcd",
-    image: "registry.k8s.io/etcd:3.6.0",
+    image: "registry.k8s.io/etcd:3.5.37-0",
     env: [{ name: "POD", valueFrom: { fieldRef: { fieldPath: "metadata.name" } } }],
     args: [
       "--name=$(POD)",
