@@ -65,8 +65,8 @@ export interface LogComparison {
   readonly matchingKeys: number;
   readonly differingKeys: number;
   /**
-   * How many of the WAL's writes were found in the file's pages, if those were salvaged. A power cut
-   * can leave etcd's file well-formed without its last writes, which are the ones that the keys show.
+   * How many of the WAL's writes a salvage has found in the file's pages. The keys alone can
+   * mislead, because a power cut can leave etcd's file well-formed but without its last writes.
    */
   readonly matchingRecords: number;
 }
