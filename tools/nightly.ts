@@ -66,7 +66,7 @@ const NIGHTLY_JOBS: readonly Job[] = [
   },
 ];
 
-/** A release needs these in addition. They take less than four hours on two cores. */
+/** A release needs these in addition. Their budget is four hours on two cores. */
 const RELEASE_JOBS: readonly Job[] = [
   { name: "simulator-mutants", command: `${SIM} --mutants` },
   { name: "large", command: `${E2E} large`, needs: { openssl: "openssl" } },

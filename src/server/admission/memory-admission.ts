@@ -205,7 +205,7 @@ export class MemoryAdmission {
     return { limitBytes: usage.limitBytes, headroomBytes, pressure };
   }
 
-  /** Sets the budgets before the first tick, by which a follower may have applied a lot. */
+  /** Sets the budgets now, because a follower can apply many entries before the first tick. */
   start(): void {
     this.update();
   }

@@ -48,9 +48,9 @@ const REPAYMENT_RATIO = 0.75;
 /** Applying pauses at this multiple of the allowance. Flow control is at its maximum from 2 on. */
 const OVERLOAD_DEBT_RATIO = 3;
 /**
- * Applying also pauses when the memory of history exceeds its budget, or its size before the
- * compaction if that is more, by this fraction of the budget. Twice the budget would fill the
- * memory up to the warning watermark.
+ * Applying also pauses when history exceeds its memory budget by this fraction of the budget. If
+ * history was over budget before the compaction, only its growth counts. A ratio of 1 would fill
+ * the memory up to the warning watermark.
  */
 const OVERLOAD_MEMORY_RATIO = 0.5;
 /** Retry delay while the revisions to delete are still needed by readers. */
