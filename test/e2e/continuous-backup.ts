@@ -238,7 +238,7 @@ async function archiveUnderEtcdLeader(): Promise<void> {
   assert.ok(!readdirSync(root).some((name) => name.startsWith("never")));
 }
 
-/** Follows the advice of `etcdutl recover`, for a member that has lost its database and its WAL. */
+/** A member has lost its database and its WAL. `etcdutl recover` uses only a backup it is given. */
 async function recoverWithBackupInS3(): Promise<void> {
   const dataDir = join(root, "damaged");
   const location = s3.location.replace("?", "/damaged?");
@@ -260,7 +260,7 @@ async function recoverWithBackupInS3(): Promise<void> {
   await member.kill();
   const segments = readdirSync(`${dataDir}/member/wal`).map((name) => `wal/${name}`);
   for (const name of ["snap/db", ...segments]) truncateSync(`${dataDir}/member/${name}`);
-  assert.match((await runRecoverCommand(dataDir)).output, /etcdutl backup restore s3:.*--snapshot/);
+  assert.match((await runRecoverCommand(dataDir)).output, /no data left.*runbook restore/);
   await backup("restore", location, "--output=damaged.db");
   const { code, output } = await runRecoverCommand(dataDir, "--yes", `--snapshot=${dataDir}.db`);
   assert.equal(code, 0, output);
