@@ -131,6 +131,8 @@ function parseErrorOf({ path, body }: JsonCall): string {
   }
 }
 
+/** A duplicate field. Our error can be about its first value, which the old releases ignore. */
+const DUPLICATE_FIELD = /("\w+":)[^{}]*\1/;
 /** An undefined sort order, which is rejected, crashes the old releases. */
 const UNDEFINED_SORT = /"sort_?[oOtT]\w+":(99|-1|[5-9])/;
 /** Of several mistakes in one transaction, the releases report different ones. */
@@ -144,7 +146,10 @@ for (const release of ["3.4", "3.5.1"] as const) {
       const [stock, ours] = await startPair(context, release);
       let comparedCount = 0;
       for (const call of fc.sample(jsonCalls, { seed: SEED, numRuns: CALLS })) {
-        const isListed = LAX_INPUT.test(parseErrorOf(call)) || UNDEFINED_SORT.test(call.body);
+        const isListed =
+          LAX_INPUT.test(parseErrorOf(call)) ||
+          DUPLICATE_FIELD.test(call.body) ||
+          UNDEFINED_SORT.test(call.body);
         // The old releases have no route for HashKV.
         if (isListed || call.path.endsWith("/hashkv")) continue;
         const expected = await send(stock, call);
