@@ -32,6 +32,24 @@ function readsAtRevision({ success, failure }: TxnRequest): boolean {
   return [...success, ...failure].some(({ requestRange }) => Boolean(requestRange?.revision));
 }
 
+/** etcd 3.5 and 3.6 can deny a reversed range that etcd 3.7 and Quorate permit. */
+function hasReversedRange({ compare, success, failure }: TxnRequest): boolean {
+  const ops = [...success, ...failure];
+  const ranges = [
+    ...compare,
+    ...ops.flatMap((op) => op.requestRange ?? op.requestDeleteRange ?? []),
+  ];
+  return (
+    ranges.some(isReversed) ||
+    ops.some(({ requestTxn }) => requestTxn !== undefined && hasReversedRange(requestTxn))
+  );
+}
+
+function isReversed({ key, rangeEnd }: { key: Uint8Array; rangeEnd: Uint8Array }): boolean {
+  const isBounded = Buffer.compare(rangeEnd, Buffer.of(0)) > 0;
+  return isBounded && Buffer.compare(rangeEnd, key) <= 0;
+}
+
 /** Quorate rejects these before it proposes them, but an older etcd proposes and executes them. */
 function isUncheckedByEtcd({ path }: Call, ourResponse: string): boolean {
   if (path.endsWith("/Txn")) return ourResponse.includes("permission denied");
@@ -62,7 +80,10 @@ for (const version of variants([...ETCD_35, "3.6.0"] as const, 1)) {
         });
       const clients = new Map<string, Client[]>(USERS.map((name) => [name, connect(name)]));
       for (const [user, call] of fc.sample(steps, { seed: SEED, numRuns: CALLS })) {
-        if (call.path.endsWith("/Txn") && readsAtRevision(decodeTxnRequest(call.message))) continue;
+        if (call.path.endsWith("/Txn")) {
+          const txn = decodeTxnRequest(call.message);
+          if (readsAtRevision(txn) || (user !== "root" && hasReversedRange(txn))) continue;
+        }
         for (const [at, { engine }] of clients.get(user)!.entries()) {
           const response = await describeCall(engine, call);
           const what = `${user} on m${at + 1}: ${call.path} ${hex(call.message)}: ${response}`;
