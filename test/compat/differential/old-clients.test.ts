@@ -24,7 +24,7 @@ import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { operatorOf } from "../cluster/operator.ts";
 import { authCalls, USERS } from "./auth-requests.ts";
 import { type JsonCall, jsonCalls } from "./json-requests.ts";
-import { wellFormed } from "./requests.ts";
+import { isReversed, wellFormed } from "./requests.ts";
 import { describeCall, hex } from "./responses.ts";
 
 const CALLS = 1500;
@@ -234,7 +234,8 @@ for (const release of ["3.4", "3.5.1"] as const) {
       if (/\/(HashKV|Alarm|AuthStatus)$/.test(call.path)) continue;
       if (call.path.endsWith("/RoleGet") && Buffer.from(call.message).includes("root")) continue;
       // etcd 3.4 permits some of these, which later releases deny. They delete nothing.
-      if (call.path.endsWith("/DeleteRange") && isReversed(call.message)) continue;
+      const isDelete = call.path.endsWith("/DeleteRange");
+      if (isDelete && isReversed(decodeDeleteRangeRequest(call.message))) continue;
       const [stock, ours] = clients.get(user)!;
       const actual = await describeCall(ours!.engine, call);
       // The old releases lack these checks, and would execute the request.
@@ -298,12 +299,6 @@ test("a cluster still serves old clients after a restore", OPTIONS, async (conte
   const { body } = await send(restored.members[0]!, { path: "/v3/kv/put", body: "{}" });
   assert.equal(Reflect.get(body as object, "error"), "etcdserver: key is not provided");
 });
-
-/** Reports whether a DeleteRangeRequest ends before it begins. An end of "\0" means no end. */
-function isReversed(message: Uint8Array): boolean {
-  const { key, rangeEnd } = decodeDeleteRangeRequest(message);
-  return rangeEnd.some((byte) => byte !== 0) && Buffer.compare(rangeEnd, key) < 0;
-}
 
 /** Permissions with the same key have no defined order, because etcd's sort is not stable. */
 function sortPermissions(description: string): string {

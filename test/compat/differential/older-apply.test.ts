@@ -14,7 +14,7 @@ import { SEED } from "../../support/seed.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { ETCD_35, withCluster } from "../cluster/mixed-cluster.ts";
 import { authCalls, USERS } from "./auth-requests.ts";
-import { type Call, wellFormed } from "./requests.ts";
+import { type Call, isReversed, wellFormed } from "./requests.ts";
 import { describeCall, hex } from "./responses.ts";
 
 const CALLS = 1500;
@@ -43,11 +43,6 @@ function hasReversedRange({ compare, success, failure }: TxnRequest): boolean {
     ranges.some(isReversed) ||
     ops.some(({ requestTxn }) => requestTxn !== undefined && hasReversedRange(requestTxn))
   );
-}
-
-function isReversed({ key, rangeEnd }: { key: Uint8Array; rangeEnd: Uint8Array }): boolean {
-  const isBounded = Buffer.compare(rangeEnd, Buffer.of(0)) > 0;
-  return isBounded && Buffer.compare(rangeEnd, key) <= 0;
 }
 
 /** Quorate rejects these before it proposes them, but an older etcd proposes and executes them. */
