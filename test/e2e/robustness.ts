@@ -21,6 +21,7 @@ import {
   createWriteStream,
   mkdirSync,
   mkdtempSync,
+  readFileSync,
   rmSync,
   symlinkSync,
   writeFileSync,
@@ -98,22 +99,20 @@ async function run(pattern: string): Promise<number> {
   const env = { ...process.env, TMPDIR: join(folder, "tmp"), RESULTS_DIR: join(folder, "reports") };
   const child = spawn(tests, args, { cwd: folder, env, stdio: ["ignore", "pipe", "inherit"] });
   const exited = once(child, "exit");
-  child.stdout.pipe(createWriteStream(join(folder, "log")));
+  const logPath = join(folder, "log");
+  const logged = once(child.stdout.pipe(createWriteStream(logPath)), "close");
   const lines = createInterface({ input: child.stdout });
   if (hasOwnNetwork) completePartitions(lines);
-  let log = "";
-  for await (const line of lines) {
-    log += `${line}\n`;
-    if (RESULT_LINE.test(line)) console.log(line);
+  for await (const line of lines) if (RESULT_LINE.test(line)) console.log(line);
+  const [[exitCode]] = await Promise.all([exited, logged]);
+  if (exitCode === 0) {
+    rmSync(folder, { recursive: true });
+    return 0;
   }
-  const [exitCode] = await exited;
-  const isKnownFlaw = exitCode !== 0 && failsOnlyOnBootstrapEncoding(log);
-  if (isKnownFlaw)
-    console.log("ignoring the mismatch: etcd 3.6 and 3.7 encode entry 1 differently");
-  const hasPassed = exitCode === 0 || isKnownFlaw;
-  if (hasPassed) rmSync(folder, { recursive: true });
-  else console.log(`log and reports: ${folder}`);
-  return hasPassed ? 0 : 1;
+  console.log(`log and reports: ${folder}`);
+  if (!failsOnlyOnBootstrapEncoding(readFileSync(logPath, "utf8"))) return 1;
+  console.log("ignoring the mismatch: etcd 3.6 and 3.7 encode entry 1 differently");
+  return 0;
 }
 
 /**
