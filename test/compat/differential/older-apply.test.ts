@@ -32,7 +32,11 @@ function readsAtRevision({ success, failure }: TxnRequest): boolean {
   return [...success, ...failure].some(({ requestRange }) => Boolean(requestRange?.revision));
 }
 
-/** etcd 3.5 and 3.6 can deny a reversed range that etcd 3.7 and Quorate permit. */
+/**
+ * Whether a reversed range is permitted depends on the shape of etcd's interval tree (pkg/adt).
+ * etcd 3.7 and Quorate order permissions with the same start by their end, and older releases do
+ * not. Either side can therefore deny a compare, read or delete that the other one permits.
+ */
 function hasReversedRange({ compare, success, failure }: TxnRequest): boolean {
   const ops = [...success, ...failure];
   const ranges = [

@@ -168,8 +168,8 @@ export const calls: fc.Arbitrary<Call> = fc.oneof(
   { weight: 2, arbitrary: corrupted },
 );
 
-/** Reports whether a range ends at or before its start. An end of "\0" means that it has no end. */
+/** Reports whether a range ends before its start. An end of "\0" means that it has no end. */
 export function isReversed({ key, rangeEnd }: { key: Uint8Array; rangeEnd: Uint8Array }): boolean {
   const isBounded = Buffer.compare(rangeEnd, Buffer.of(0)) > 0;
-  return isBounded && Buffer.compare(rangeEnd, key) <= 0;
+  return isBounded && Buffer.compare(rangeEnd, key) < 0;
 }
