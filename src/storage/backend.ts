@@ -42,7 +42,7 @@ import {
 } from "./overlay.ts";
 import { copyRecords, type RecordCopies } from "./record-copies.ts";
 import { newFoundRecord, type RecordUse } from "./revision-search.ts";
-import { Bucket } from "./schema.ts";
+import { Bucket, REVISION_BYTES } from "./schema.ts";
 import { openStoreSteps, removeUnfinishedCopies, type Store } from "./store.ts";
 import { type Verified, verifyJob } from "./verify.ts";
 
@@ -88,6 +88,8 @@ export class Backend {
   readonly #bulkJobEnded = new Condition();
   /** The total size of the record values written since the backend was opened. */
   writtenBytes = 0;
+  /** The size of the largest value written since a batch last began with a put. */
+  #largestValueBytes = 0;
   /** How many times `replaceWith` has replaced the database. */
   replacementCount = 0;
   readonly copier: BackgroundCopier;
@@ -134,7 +136,11 @@ export class Backend {
    */
   reserveRecord(main: number, sub: number, tombstone: boolean, valueBytes: number): number {
     this.writtenBytes += valueBytes;
-    return this.#queue.writableBatch().records.reserve(main, sub, tombstone, valueBytes);
+    const { records } = this.#queue.writableBatch();
+    if (!tombstone && (records.count === 0 || valueBytes > this.#largestValueBytes)) {
+      this.#largestValueBytes = valueBytes;
+    }
+    return records.reserve(main, sub, tombstone, valueBytes);
   }
 
   get recordBuffer(): Uint8Array {
@@ -396,6 +402,11 @@ export class Backend {
    */
   get pinnedBytes(): number {
     return this.#queue.store.db.pinnedBytes;
+  }
+
+  /** The size of the free pages that are too scattered to hold records like the latest ones. */
+  get scatteredBytes(): number {
+    return this.#queue.store.db.scatteredBytes(REVISION_BYTES + this.#largestValueBytes);
   }
 
   /** `sizeBytes` plus the disk space that the file has in reserve. It makes a system call. */

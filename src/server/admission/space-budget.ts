@@ -154,7 +154,9 @@ export class SpaceBudget {
     const reservedBytes = Math.max(1, missingSegments) * segmentBytes;
     // History that fills its pages poorly inflates this value, which tightens the budgets.
     const nonHistoryBytes = backend.sizeInUseBytes + backend.uncommittedBytes - historyBytes;
-    this.#maxFileBytes = backend.allocatedBytes + freeBytes - backend.pinnedBytes;
+    // Counting the scattered pages takes time, and they matter only if the file cannot grow.
+    const scatteredBytes = freeBytes < reservedBytes ? backend.scatteredBytes : 0;
+    this.#maxFileBytes = backend.allocatedBytes + freeBytes - backend.pinnedBytes - scatteredBytes;
     this.#usableDiskBytes = this.#maxFileBytes - nonHistoryBytes - reservedBytes;
     this.#measureCapacity(wal.reservedBytes + walFreeBytes);
 

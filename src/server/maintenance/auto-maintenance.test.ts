@@ -9,6 +9,7 @@ import { addStandby } from "../../../test/simulation/restoring.ts";
 import { TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { PeerError } from "../../io/peer-error.ts";
 import { encodePutRequest } from "../../wire/generated/messages/rpc-kv.ts";
+import { encodeCompactionRequest } from "../../wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../../wire/generated/services.ts";
 import { diskFull } from "../admission/space-budget.ts";
 import type { MemberOptions } from "../options.ts";
@@ -134,6 +135,32 @@ test("full disks delay and reject writes only if no quorum has space, and raise 
   cluster.stop(3);
   assert.equal(addKeysUntilRejected(), diskFull.message);
 });
+
+for (const valueBytes of [3000, 5000, 8000, 30_000]) {
+  test(`on a full disk, puts of ${valueBytes} bytes are rejected once no free run fits them`, () => {
+    const cluster = start(1, { quotaBackendBytes: 100 * QUOTA_BYTES });
+    const member = cluster.member(1);
+    // Each of these values takes one page, so the compaction frees every other page.
+    for (let at = 0; at < 400; at++)
+      cluster.put(member, at % 2 ? `/k/${at}` : "hot", "v".repeat(3000));
+    cluster.world.runFor(1000);
+    const compaction = encodeCompactionRequest({ revision: member.mvcc.currentRevision });
+    cluster.api(1).call(Paths.KV.Compact, compaction);
+    cluster.world.runFor(1000);
+    const disk = cluster.diskOf(1);
+    disk.capacityBytes = 1e12;
+    disk.capacityBytes += 300_000 - disk.freeBytes();
+    cluster.world.runFor(11_000);
+    let count = 0;
+    for (; cluster.failures.length === 0; count++) {
+      cluster.put(member, `/new/${count}`, "v".repeat(valueBytes));
+      cluster.world.runFor(4000);
+    }
+    assert.deepEqual(cluster.failures.splice(0), [diskFull.message]);
+    // Values that fit into a page can use the scattered pages.
+    assert.ok(count > (valueBytes === 3000 ? 150 : 1), `${count} puts`);
+  });
+}
 
 test("automatic shrinking keeps disk space in reserve, and a client's defrag does not", () => {
   const cluster = start(1);

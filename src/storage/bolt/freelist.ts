@@ -5,9 +5,8 @@
 // State n is the content of the database after transaction n has committed. A page allocated in
 // transaction a and freed in transaction f belongs to states a through f−1. It must not be
 // overwritten while one of those is the last durable state or is pinned by a reader.
-// `releasePending` runs at the start of a write transaction, when all earlier meta pages are
-// durable, so only readers matter: a pending page becomes free once no reader pins a state r with
-// a ≤ r < f.
+// `releasePending` runs between write transactions, when all earlier meta pages are durable, so
+// only readers matter: a pending page becomes free once no reader pins a state r with a ≤ r < f.
 //
 // The allocating txid (a) is recorded only while there are readers. Otherwise it defaults to 0,
 // which is safe because a future reader cannot pin a state older than the last durable state.
@@ -94,6 +93,15 @@ export class Freelist {
     return this.#readerCountByTxid.size === 0 ? 0 : this.#pendingPages;
   }
 
+  /** Returns how many free pages would remain after allocating all runs of `runPages` pages. */
+  scatteredPageCount(runPages: number): number {
+    let pageCount = 0;
+    this.#free.forEach((_start, count) => {
+      pageCount += count % runPages;
+    });
+    return pageCount;
+  }
+
   get readerCount(): number {
     let count = 0;
     for (const readers of this.#readerCountByTxid.values()) count += readers;
@@ -176,7 +184,7 @@ export class Freelist {
     this.#pendingPages += count;
   }
 
-  /** Frees pending pages that no reader needs. Call it when a write transaction begins. */
+  /** Frees pending pages that no reader needs. No write transaction may be in progress. */
   releasePending(): void {
     const candidates = this.#pending;
     this.#pending = [];

@@ -501,7 +501,7 @@ class SpaceSimulation {
       return capacityBytes;
     });
     this.#filled = filledMembers;
-    // Leaves of several pages need free pages that are adjacent, which the member cannot count on.
+    // Large records can still make a member exit (see "A full disk" in auto-maintenance.md).
     const hasLargeLeaves = this.#recordBytesOf(Math.max(...this.#plan.valueBytes)) > 2000;
     const mayExit = cluster.size > 1 || hasLargeLeaves;
     let exitedAtMs = Number.NEGATIVE_INFINITY;
