@@ -350,6 +350,11 @@ export class Backend {
     this.#queue.commit(done);
   }
 
+  /** Ensures that another commit follows, at the latest on `close`, even if nothing changes. */
+  scheduleCommit(): void {
+    this.#queue.writableBatch().mustCommit = true;
+  }
+
   /**
    * Calls `task` when the open batch is next closed for a commit, which is always between two log
    * entries. The in-memory state then equals what the commit makes durable.

@@ -114,13 +114,23 @@ test("a database with two corrupted meta pages is rejected", async () => {
 });
 
 test("if one meta page is corrupted, the other is used", async () => {
+  // The hardest case is a member that stops right after a snapshot, which needs the last write.
+  const stopped = join(root, "after-snapshot");
+  const writer = await MemberProcess.start(OUR_ETCD, stopped, ports, ["--snapshot-count", "10"]);
+  let keyCount = 0;
+  while ((await writer.client.maintenance.status()).raftAppliedIndex <= 10) {
+    await writer.client.kv.put({ key: bytes(`k${keyCount++}`), value: bytes("x") });
+  }
+  const isSaved = () => readFileSync(`${stopped}.log`, "utf8").includes("saved snapshot to disk");
+  await until(isSaved, { ...atIntervals, what: "a snapshot" });
+  await writer.stop();
   for (const page of [0, 1]) {
-    const dataDir = modifiedCopy((copy) =>
-      flipBit(join(copy, "member/snap/db"), page * PAGE_BYTES + 40),
-    );
+    const dataDir = `${stopped}-${page}`;
+    cpSync(stopped, dataDir, { recursive: true });
+    flipBit(join(dataDir, "member/snap/db"), page * PAGE_BYTES + 40);
     const member = await MemberProcess.start(OUR_ETCD, dataDir, ports);
     const { count } = await member.client.kv.range({ key: bytes("k"), rangeEnd: bytes("l") });
-    assert.equal(count, 40);
+    assert.equal(count, keyCount);
     await member.stop();
   }
 });

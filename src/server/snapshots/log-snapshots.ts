@@ -211,6 +211,9 @@ export class LogSnapshots {
     // Never record an older snapshot after the leader's, because startup uses the last record.
     const isOutdated = (): boolean => index < this.#diskSnapshotIndex;
     yield* waitFor((resume) => backend.commit(resume));
+    // If the newer meta page is corrupted, startup uses the commit before it. That commit must not
+    // be older than the snapshot either.
+    backend.scheduleCommit();
     if (beforeTruncation !== undefined) yield* waitFor((resume) => beforeTruncation(index, resume));
     if (isOutdated()) return;
     const { durableAppliedIndex } = backend;
