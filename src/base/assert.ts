@@ -20,3 +20,12 @@ export function assert(
   const values = [first, second].filter((value) => value !== undefined).map(String);
   throw new InvariantError(values.length === 0 ? message : `${message}: ${values.join(", ")}`);
 }
+
+/**
+ * Returns a caught value as an Error, for an error boundary that continues afterward.
+ * @throws InvariantError if the value is one, because no boundary may contain that
+ */
+export function externalError(thrown: unknown): Error {
+  if (thrown instanceof InvariantError) throw thrown;
+  return thrown instanceof Error ? thrown : new Error(String(thrown));
+}

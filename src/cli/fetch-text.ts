@@ -1,7 +1,8 @@
 // A minimal HTTP GET that uses the client's TLS options.
 
 import type { IncomingMessage } from "node:http";
-import { type ClientTls, cachedSecureContext } from "../net/grpc/client-tls.ts";
+import { connectSocket } from "../net/connect.ts";
+import { type ClientTls, dialTls } from "../net/grpc/client-tls.ts";
 
 const TIMEOUT_MS = 5_000;
 
@@ -14,12 +15,14 @@ export async function fetchText(
   const hasScheme = /^https?:\/\//.test(endpoint);
   const base = hasScheme ? endpoint : `${tls === undefined ? "http" : "https"}://${endpoint}`;
   const url = new URL(path, base);
-  const { get } =
-    url.protocol === "https:" ? await import("node:https") : await import("node:http");
+  const isSecure = url.protocol === "https:";
+  const { get } = isSecure ? await import("node:https") : await import("node:http");
+  const host = url.hostname.replace(/^\[|\]$/g, "");
+  const target = { host, port: Number(url.port || (isSecure ? 443 : 80)) };
   const options = {
     timeout: TIMEOUT_MS,
-    rejectUnauthorized: tls?.rejectUnauthorized !== false,
-    ...(url.protocol === "https:" ? { secureContext: cachedSecureContext(tls ?? {}) } : {}),
+    createConnection: () =>
+      isSecure ? dialTls(target, tls ?? {}, "http/1.1") : connectSocket(target),
   };
   return new Promise((resolve) => {
     const request = get(url, options, (response: IncomingMessage) => {

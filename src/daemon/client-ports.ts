@@ -375,14 +375,14 @@ export class ClientPorts {
       log: loaded.log,
       limits: this.#limits(),
       budget: this.bufferBudget,
-      onClientCertificate: (socket: TLSSocket, certificate: X509Certificate) => {
-        security.expiry.trackClient(socket, certificate);
+      onClientCertificate: (socket: TLSSocket, chain: readonly X509Certificate[]) => {
+        security.expiry.trackClient(socket, chain);
       },
-      onRejected: (rejected: RejectedConnection, certificate: X509Certificate | undefined) => {
+      onRejected: (rejected: RejectedConnection, chain: readonly X509Certificate[]) => {
         this.#audit?.connectionRejected(rejected);
         const client = clientOf(rejected.remoteAddress, rejected.commonName);
         // Anyone can fail a handshake, but a port scanner has no certificate from our CA.
-        if (certificate !== undefined && security.expiry.isKnownClient(certificate, client.address))
+        if (security.expiry.isKnownClient(chain, client.address))
           this.#lockouts?.onRejected("certificate", client, rejected.reason);
       },
     };

@@ -6,6 +6,7 @@
 //   state "existing"   fetch the cluster ID and this member's ID from the current members
 //   state "new"        check that this member is not already bootstrapped, then run discovery
 
+import type { Logger } from "../base/log.ts";
 import { ParseError } from "../cli/go-text.ts";
 import type { EtcdConfig } from "../config/flags.ts";
 import { formatClusterUrls, parseClusterUrls, urlTexts } from "../config/urls.ts";
@@ -76,7 +77,7 @@ export async function prepareStart(
     );
     return { initialCluster: loaded.initialCluster, joined };
   }
-  rejectPeerConnections(deps.peerPort);
+  rejectPeerConnections(deps.peerPort, log);
   await toPromise(checkNotBootstrapped(query));
   if (config.discovery === undefined) {
     return { initialCluster: loaded.initialCluster, joined: undefined };
@@ -96,8 +97,8 @@ export async function prepareStart(
  * Closes incoming peer connections until this member is ready to serve them. New members that start
  * together query each other, and would otherwise all wait for those queries to time out.
  */
-function rejectPeerConnections(peerPort: PrepareDeps["peerPort"]): void {
-  for (const listener of peerPort) listener.serve((socket) => socket.destroy());
+function rejectPeerConnections(peerPort: PrepareDeps["peerPort"], log: Logger): void {
+  for (const listener of peerPort) listener.serve(log, (socket) => socket.destroy());
 }
 
 /** @throws Error */

@@ -7,7 +7,6 @@
 // the log, and nothing binds one of the member's ports.
 
 import { accessSync, constants, existsSync, readdirSync, statSync } from "node:fs";
-import { connect } from "node:net";
 import { dirname, join, resolve } from "node:path";
 import { fileErrorText, systemErrorText } from "../base/file-error.ts";
 import type { Fields, Level } from "../base/log.ts";
@@ -16,18 +15,14 @@ import type { EtcdUrl } from "../base/urls.ts";
 import type { EtcdConfig } from "../config/flags.ts";
 import { isSecure, isSocketFile, urlTexts } from "../config/urls.ts";
 import type { Disk } from "../io/io.ts";
+import { connectSocket } from "../net/connect.ts";
 import { endpointsOf, type ListenAddress, Listener } from "../net/server/listener.ts";
-import {
-  allowlistError,
-  allowsClientAuth,
-  hostnameError,
-  RevocationList,
-  revocationError,
-} from "../net/tls/certificate-checks.ts";
+import { allowlistError, allowsClientAuth, hostnameError } from "../net/tls/certificate-checks.ts";
 import { leadsTo, readCertificates, renewedCaError, subjectText } from "../net/tls/chains.ts";
 import { contextOptions } from "../net/tls/context.ts";
 import type { TlsOptions } from "../net/tls/options.ts";
 import { readTlsFile } from "../net/tls/read-tls-file.ts";
+import { RevocationList } from "../net/tls/revocation.ts";
 import { tlsErrorText } from "../net/tls/tls-error-text.ts";
 import { trialHandshake } from "../net/tls/trial-handshake.ts";
 import { namesakesOf, rivalsOf } from "../net/tls/trust-store.ts";
@@ -203,7 +198,7 @@ async function listenError(url: EtcdUrl): Promise<string | undefined> {
 
 function isListening({ host, port }: ListenAddress): Promise<boolean> {
   return new Promise((done) => {
-    const socket = connect({ host, port, timeout: CONNECT_TIMEOUT_MS });
+    const socket = connectSocket({ host, port }).setTimeout(CONNECT_TIMEOUT_MS);
     const finish = (isConnected: boolean) => (): void => {
       socket.destroy();
       done(isConnected);
@@ -361,7 +356,8 @@ async function checkPeerCertificates(config: EtcdConfig, findings: Findings): Pr
     if (file !== outgoingFile) continue;
     if (!allowsClientAuth(chain[0]!)) reject("its extended key usage lacks clientAuth");
     const revoked = crlFile === "" ? undefined : new RevocationList(readTlsFile(crlFile));
-    if (revocationError(chain[0]!, revoked) !== null) reject(`it is revoked in ${crlFile}`);
+    if (chain.some((link) => revoked?.has(link.serialNumber)))
+      reject(`it is revoked in ${crlFile}`);
   }
   if (trustedCaFile === "") return;
   checkCaSubjects(trustedCaFile, findings);

@@ -1,6 +1,5 @@
 import type { Socket } from "node:net";
 import type { Duplex } from "node:stream";
-import type { Certificate, TLSSocket } from "node:tls";
 
 /** Prefix of IPv4-mapped addresses on a dual-stack socket. */
 const MAPPED_PREFIX = "::ffff:";
@@ -30,16 +29,14 @@ export function clientNetworkOf(address = ""): string {
   return [...groups, ...new Array<string>(Math.max(0, missing)).fill("0")].slice(0, 4).join(":");
 }
 
-/** Returns the common name of the client's verified certificate, or "". */
-export function clientNameOf(socket: Duplex): string {
-  const { authorized, getPeerCertificate } = socket as Partial<TLSSocket>;
-  if (authorized !== true || getPeerCertificate === undefined) return "";
-  // Node returns null once the socket is destroyed, although its type declarations say otherwise.
-  return subjectCommonName(getPeerCertificate.call(socket)?.subject);
+const clientNames = new WeakMap<Duplex, string>();
+
+/** Records the common name of a client whose certificate has passed all checks. */
+export function setClientName(socket: Duplex, commonName: string): void {
+  clientNames.set(socket, commonName);
 }
 
-/** Returns a subject's common name, or "". If there are several, the last wins, as in Go. */
-export function subjectCommonName(subject: Certificate | undefined): string {
-  const names: string | string[] | undefined = subject?.CN;
-  return (Array.isArray(names) ? names.at(-1) : names) ?? "";
+/** Returns the common name of the client's verified certificate, or "". */
+export function clientNameOf(socket: Duplex): string {
+  return clientNames.get(socket) ?? "";
 }

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { promises as dns } from "node:dns";
 import { test } from "node:test";
-import { lookupHost, lookupHostOrStale, lookupSrv } from "./resolver.ts";
+import { lookupHost, lookupHostOrStale, lookupNames, lookupSrv } from "./resolver.ts";
 
 test("equivalent spellings of an address resolve to the same text", async () => {
   assert.deepEqual(await lookupHost("FD00:0:0:0:0:0:0:1"), ["fd00::1"]);
@@ -41,4 +41,20 @@ test("SRV lookups follow the search list and ndots", async (t) => {
   assert.deepEqual(queried.splice(0), ["_s._tcp.etcd", "_s._tcp.etcd.ns.svc", "_s._tcp.etcd.svc"]);
   await assert.rejects(lookupSrv("_s._tcp.etcd.", search), /_s._tcp.etcd. on .*: no such host$/);
   assert.deepEqual(queried, ["_s._tcp.etcd."]);
+});
+
+test("a name is not cut off at a NUL character", async () => {
+  await assert.rejects(lookupHost("localhost\0.example"), { code: "ENOTFOUND" });
+});
+
+test("an address has every name in the hosts file, and only otherwise those in DNS", async (t) => {
+  t.mock.method(dns, "reverse", async (address: string) => {
+    if (address === "10.0.0.2") return ["ptr.test"];
+    throw new Error("no such record");
+  });
+  const hosts = "10.0.0.1 n1.db.test n1 # old\n#10.0.0.2 gone\n\t10.0.0.1\tother.\nFD00:0::1 six";
+  assert.deepEqual(await lookupNames("10.0.0.1", hosts), ["n1.db.test", "n1", "other"]);
+  assert.deepEqual(await lookupNames("fd00::1", hosts), ["six"]);
+  assert.deepEqual(await lookupNames("10.0.0.2", hosts), ["ptr.test"]);
+  assert.deepEqual(await lookupNames("10.0.0.3", hosts), []);
 });

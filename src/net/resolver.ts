@@ -27,8 +27,10 @@ const lastAddresses = new Map<string, readonly string[]>();
  *
  * @throws Error (rejects) with Node's `code`, such as `ENOTFOUND`
  */
-export function lookupHost(host: string): Promise<readonly string[]> {
-  if (isIP(host) !== 0) return Promise.resolve([canonicalIp(host)]);
+export async function lookupHost(host: string): Promise<readonly string[]> {
+  if (isIP(host) !== 0) return [canonicalIp(host)];
+  // Some versions of Node would look up the part before the NUL, which is another host.
+  if (host.includes("\0")) throw Object.assign(new Error("no such host"), { code: "ENOTFOUND" });
   let pending = pendingLookups.get(host);
   if (pending === undefined) {
     pending = nodeDns()
@@ -57,6 +59,28 @@ export function lookupHostOrStale(host: string): Promise<readonly string[]> {
     const timer = setTimeout(resolve, STALE_AFTER_MS, stale);
     lookup.then(resolve, reject).finally(() => clearTimeout(timer));
   });
+}
+
+/**
+ * Returns the names of an IP address, like Go's `LookupAddr`: all its names in the hosts file, or
+ * else its PTR records. Node's `reverse` omits the first name of each line in that file, and
+ * `lookupService` returns only the first. Never rejects, but returns no names after a failure.
+ */
+export async function lookupNames(
+  address: string,
+  hostsFile: string = readOrEmpty("/etc/hosts"),
+): Promise<readonly string[]> {
+  const wanted = canonicalIp(address);
+  const names = hostsFile.split("\n").flatMap((line) => {
+    const [listed = "", ...lineNames] = line.replace(/#.*/, "").trim().split(/\s+/);
+    return canonicalIp(listed) === wanted ? lineNames : [];
+  });
+  if (names.length > 0) return names.map((name) => name.replace(/\.$/, ""));
+  try {
+    return await nodeDns().promises.reverse(wanted);
+  } catch {
+    return [];
+  }
 }
 
 /**

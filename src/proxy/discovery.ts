@@ -2,16 +2,14 @@
 // only TLS endpoints are accepted by default, and the gateway can also verify their certificates.
 // (The gRPC proxy verifies them anyway, on every connection.)
 
-import { X509Certificate } from "node:crypto";
 import { once } from "node:events";
-import { connect, type SecureContext } from "node:tls";
+import type { SecureContext } from "node:tls";
 import type { Logger } from "../base/log.ts";
+import { connectSocket, type DialTls } from "../net/connect.ts";
 import { cachedSecureContext } from "../net/grpc/client-tls.ts";
 import { discoverEndpoints, type SrvEndpoint } from "../net/srv-endpoints.ts";
-import { sniOption, tcpOptions } from "../net/tcp.ts";
-import { hostnameError } from "../net/tls/certificate-checks.ts";
+import { serverNameError } from "../net/tls/certificate-checks.ts";
 import { readTlsFile } from "../net/tls/read-tls-file.ts";
-import { verificationError } from "../net/tls/tls-error-text.ts";
 
 /** How long an endpoint may take to complete the TLS handshake. etcd's dial timeout is the same. */
 const HANDSHAKE_TIMEOUT_MS = 5000;
@@ -72,24 +70,17 @@ async function verifyCertificate(
 ): Promise<void> {
   // `URL` omits the default port.
   const { hostname, port } = new URL(url);
-  const socket = connect({
-    ...tcpOptions(hostname, Number(port || 443)),
-    ...sniOption(hostname),
+  const tls = (): DialTls => ({
     secureContext,
-    rejectUnauthorized: true,
-    checkServerIdentity: (_, { raw }) => {
-      const certificate = new X509Certificate(raw);
-      if (hostnameError(certificate, domain) === null) return undefined;
-      const reason = hostnameError(certificate, hostname);
-      return reason === null ? undefined : new Error(verificationError(reason));
-    },
+    serverName: hostname,
+    verify: (certificate) => serverNameError(certificate, [domain, hostname]),
   });
+  const socket = connectSocket({ host: hostname, port: Number(port || 443) }, { tls });
   const timer = setTimeout(() => socket.destroy(new Error("i/o timeout")), HANDSHAKE_TIMEOUT_MS);
   try {
     await once(socket, "secureConnect");
   } finally {
     clearTimeout(timer);
-    // A member that requires a client certificate rejects the connection after the handshake.
-    socket.on("error", () => {}).destroy();
+    socket.destroy();
   }
 }

@@ -2,13 +2,13 @@
 // priorities and weights of their SRV records. An unreachable member is skipped until a periodic
 // probe succeeds, or until there is no other member left to try.
 
-import { connect, type Socket } from "node:net";
+import type { Socket } from "node:net";
 import { assert } from "../base/assert.ts";
 import type { Logger } from "../base/log.ts";
+import { connectSocket } from "../net/connect.ts";
 import { lookupHost } from "../net/resolver.ts";
 import { Listener } from "../net/server/listener.ts";
 import type { SrvEndpoint } from "../net/srv-endpoints.ts";
-import { configureSocket, tcpOptions } from "../net/tcp.ts";
 
 /**
  * How long to wait for a member before trying another one. Without a limit, a host that drops
@@ -86,7 +86,7 @@ export class Gateway {
     const listener = new Listener({ path: null, host, port, acceptsPlain: true, acceptsTls: true });
     await listener.bind();
     this.#listener = listener;
-    listener.serve((client) => this.#accept(client));
+    listener.serve(this.#options.log, (client) => this.#accept(client));
     return parseAddress(listener.address).port;
   }
 
@@ -155,7 +155,7 @@ export class Gateway {
   }
 
   #connect({ host, port, address }: Target, { hasTimeout }: { hasTimeout: boolean }): Socket {
-    const socket = configureSocket(connect({ ...tcpOptions(host, port), allowHalfOpen: true }));
+    const socket = connectSocket({ host, port }, { allowHalfOpen: true });
     this.#track(socket);
     if (hasTimeout) {
       const expire = () => socket.destroy(new Error(`dial tcp ${address}: i/o timeout`));
@@ -166,8 +166,6 @@ export class Gateway {
 
   #track(socket: Socket): void {
     this.#sockets.add(socket);
-    // Errors are handled through the "close" event that follows.
-    socket.on("error", () => {});
     socket.once("close", () => this.#sockets.delete(socket));
   }
 }

@@ -4,16 +4,14 @@ import { readFileSync } from "node:fs";
 import type { AddressInfo } from "node:net";
 import { join } from "node:path";
 import { test } from "node:test";
-import { createServer, type TLSSocket } from "node:tls";
+import { createServer } from "node:tls";
 import { CertificateAuthority } from "../../../test/support/net/authority.ts";
 import { TestServer } from "../../../test/support/net/test-server.ts";
 import { temporaryDirectory } from "../../../test/support/temporary-directory.ts";
 import { dialErrorText } from "./client.ts";
-import { cachedSecureContext, TlsDialer } from "./client-tls.ts";
+import { cachedSecureContext, dialTls } from "./client-tls.ts";
 
 const root = temporaryDirectory("client-tls");
-
-const YEAR_MS = 365 * 24 * 3600 * 1000;
 
 test("certificates given as functions are read for each connection, and parsed only if changed", () => {
   const [old, next] = [
@@ -36,33 +34,14 @@ test("certificates given as functions are read for each connection, and parsed o
   assert.throws(() => cachedSecureContext({ cert: "nothing" }));
 });
 
-test("a reconnect resumes the session, and another server's certificate is rejected", async (t) => {
+test("another server's certificate is rejected", async (t) => {
   const authority = new CertificateAuthority(root);
   const target = new TestServer({ tls: authority.issue("server", { hosts: ["127.0.0.1"] }) });
   t.after(() => target.close());
   const address = await target.listen("https://127.0.0.1:0");
   const where = { host: "127.0.0.1", port: Number(address.split(":")[1]) };
-  const dialer = new TlsDialer({ ca: authority.cert });
-  const connectAndCheckReuse = (): Promise<boolean> =>
-    new Promise((resolve, reject) => {
-      const socket = dialer.connect(where) as TLSSocket;
-      socket.on("error", reject);
-      const finish = (): void => {
-        resolve(socket.isSessionReused());
-        socket.destroy();
-      };
-      socket.once("session", finish);
-      socket.once("secureConnect", () => {
-        if (socket.isSessionReused()) finish();
-      });
-    });
-  assert.deepEqual([await connectAndCheckReuse(), await connectAndCheckReuse()], [false, true]);
-  t.mock.timers.enable({ apis: ["Date"], now: Date.now() + YEAR_MS });
-  assert.equal(await connectAndCheckReuse(), false, "the server's certificate has expired since");
-  t.mock.timers.reset();
-
-  const strict = new TlsDialer({ ca: authority.cert, servername: "etcd.example" });
-  const error = await new Promise((resolve) => strict.connect(where).on("error", resolve));
+  const strict = { ca: authority.cert, servername: "etcd.example" };
+  const error = await new Promise((resolve) => dialTls(where, strict).on("error", resolve));
   assert.match(String(error), /certificate is not valid for any names, but wanted to match etcd/);
 });
 
@@ -72,8 +51,9 @@ test("the error for an expired certificate says when it expired", async (t) => {
   t.after(() => target.close());
   const address = await target.listen("https://127.0.0.1:0");
   const where = { host: "127.0.0.1", port: Number(address.split(":")[1]) };
-  const dialer = new TlsDialer({ ca: authority.cert });
-  const error = await new Promise((resolve) => dialer.connect(where).on("error", resolve));
+  const error = await new Promise((resolve) =>
+    dialTls(where, { ca: authority.cert }).on("error", resolve),
+  );
   const text = dialErrorText(error as Error, { kind: "tcp", ...where }, /* isConnecting */ true);
   assert.match(text, /has expired or is not yet valid: current time \S+Z is after \S+Z$/);
 });
@@ -88,7 +68,7 @@ test("the host name is sent as SNI; on a Unix socket it is the file name", async
     const address = server.address() as AddressInfo | string;
     const target =
       typeof address === "string" ? { path: address } : { host: name, port: address.port };
-    const socket = new TlsDialer({ ca: authority.cert }).connect(target);
+    const socket = dialTls(target, { ca: authority.cert });
     const [[accepted]] = await Promise.all([
       once(server, "secureConnection"),
       once(socket, "secureConnect"),

@@ -2,12 +2,12 @@
 // evaluated for every connection, so certificates can be rotated without a restart.
 
 import type { Socket } from "node:net";
-import type { SecureContext } from "node:tls";
-import { nodeCrypto, nodeTls } from "../lazy-node.ts";
-import { sniOption, tcpOptions } from "../tcp.ts";
-import { expiryError, hostnameError } from "../tls/certificate-checks.ts";
+import type { SecureContext, TLSSocket } from "node:tls";
+import { connectSocket, type DialTls, type Target } from "../connect.ts";
+import { nodeTls } from "../lazy-node.ts";
+import { expiryError, serverNameError } from "../tls/certificate-checks.ts";
 import { GO_SECURITY_LEVEL, hasCertificate, makeContext, systemCas } from "../tls/context.ts";
-import { tlsErrorText, verificationError } from "../tls/tls-error-text.ts";
+import { verificationError } from "../tls/tls-error-text.ts";
 import { arrangeCas } from "../tls/trust-store.ts";
 
 /** A certificate or key as PEM text. */
@@ -29,72 +29,40 @@ export interface ClientTls {
   readonly rejectUnauthorized?: boolean | undefined;
 }
 
-type Target = { readonly host: string; readonly port: number } | { readonly path: string };
-
-/** State carried over from the previous connection, for session resumption. */
-interface SessionState {
-  readonly context: SecureContext;
-  session: Buffer | undefined;
-  /** When the server's certificate expires; "" if it is not known. */
-  notAfter: string;
+/**
+ * Dials a server with TLS. Every failure, including an unreadable certificate or key, is reported
+ * as the socket's "error" event.
+ */
+export function dialTls(target: Target, tls: ClientTls, alpnProtocol = "h2"): Socket {
+  const { servername, rejectUnauthorized = true } = tls;
+  const host = servername ?? ("host" in target ? target.host : socketHost(target.path));
+  // On a Unix socket, a certificate for "localhost" is accepted too.
+  const names = servername === undefined && "path" in target ? ["localhost", host] : [host];
+  const options = (): DialTls => ({
+    secureContext: contextForDial(tls),
+    serverName: host,
+    alpnProtocols: [alpnProtocol],
+    verify: rejectUnauthorized ? (certificate) => serverNameError(certificate, names) : "skip",
+  });
+  const socket = connectSocket(target, { tls: options });
+  // Go's message for an expired certificate has its date. The date is read before Node verifies
+  // the certificate, because Node then destroys the connection.
+  let notAfter = "";
+  socket.prependListener("secure", () => {
+    notAfter = (socket as TLSSocket).getPeerCertificate()?.valid_to ?? "";
+  });
+  return socket.on("error", (error: NodeJS.ErrnoException) => {
+    const reason = error.code === "CERT_HAS_EXPIRED" ? expiryError(notAfter, Date.now()) : null;
+    if (reason !== null) error.message = verificationError(reason);
+  });
 }
 
-/** Dials one server, resuming the previous TLS session unless the credentials have changed. */
-export class TlsDialer {
-  readonly #tls: ClientTls;
-  #last: SessionState | undefined;
-
-  constructor(tls: ClientTls) {
-    this.#tls = tls;
-  }
-
-  /** Translates a TLS error into Go's wording. */
-  readonly errorText: (error: Error) => string | undefined = tlsErrorText;
-
-  /** @throws Error if reading the CA, certificate or key fails, or `ca` has no certificate */
-  connect(target: Target): Socket {
-    const { servername, rejectUnauthorized = true } = this.#tls;
-    const host = servername ?? ("host" in target ? target.host : socketHost(target.path));
-    const secureContext = cachedSecureContext(this.#tls);
-    if (this.#last?.context !== secureContext) {
-      this.#last = { context: secureContext, session: undefined, notAfter: "" };
-    }
-    const last = this.#last;
-    const expiryReason = (): string | null => expiryError(last.notAfter, Date.now());
-    // OpenSSL would resume the session even though the certificate has expired.
-    if (expiryReason() !== null) last.session = undefined;
-    const socket = nodeTls().connect({
-      ...("host" in target ? tcpOptions(target.host, target.port) : target),
-      ALPNProtocols: ["h2"],
-      secureContext,
-      rejectUnauthorized,
-      ...sniOption(host),
-      ...(last.session === undefined ? {} : { session: last.session }),
-      checkServerIdentity: (_, { raw }) => {
-        const certificate = new (nodeCrypto().X509Certificate)(raw);
-        // On a Unix socket, a certificate for "localhost" is accepted too.
-        const isLocal = servername === undefined && "path" in target;
-        if (isLocal && hostnameError(certificate, "localhost") === null) return undefined;
-        const reason = hostnameError(certificate, host);
-        return reason === null ? undefined : new Error(verificationError(reason));
-      },
-    });
-    // Record the certificate's expiry time before Node verifies the certificate. If the certificate
-    // has expired, Node destroys the connection, and the certificate can no longer be read.
-    socket.prependListener("secure", () => {
-      // A resumed session has no certificate of its own.
-      last.notAfter = socket.getPeerCertificate()?.valid_to ?? last.notAfter;
-    });
-    socket.on("session", (session: Buffer) => {
-      last.session = session;
-    });
-    // The resumed TLS session may have caused the error, so the next attempt does not use it.
-    socket.on("error", (error: NodeJS.ErrnoException) => {
-      last.session = undefined;
-      const reason = error.code === "CERT_HAS_EXPIRED" ? expiryReason() : null;
-      if (reason !== null) error.message = verificationError(reason);
-    });
-    return socket;
+/** @throws Error without a `code`, so that a missing file is not reported as a network error */
+function contextForDial(tls: ClientTls): SecureContext {
+  try {
+    return cachedSecureContext(tls);
+  } catch (cause) {
+    throw new Error((cause as Error).message, { cause });
   }
 }
 

@@ -14,7 +14,6 @@ import { freePort } from "../../../test/support/ports.ts";
 import { atIntervals, until } from "../../../test/support/until.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { ErrorCode } from "../http2/frames.ts";
-import { tlsErrorText } from "../tls/tls-error-text.ts";
 import { Channel, type ChannelOptions, dialErrorText } from "./client.ts";
 import { type OpenCall, timeoutHeader } from "./client-call.ts";
 import { CONTEXT_CANCELED, CONTEXT_DEADLINE_EXCEEDED, Unprocessed } from "./client-errors.ts";
@@ -374,7 +373,7 @@ test("dial errors use Go's wording", async () => {
 test("TLS errors use Go's wording", () => {
   const address = { kind: "tcp", host: "10.0.0.1", port: 1 } as const;
   const textOf = (code: string, message = "openssl's words", isConnecting = true): string =>
-    dialErrorText(Object.assign(new Error(message), { code }), address, isConnecting, tlsErrorText);
+    dialErrorText(Object.assign(new Error(message), { code }), address, isConnecting);
   const handshake = "authentication handshake failed: ";
   const unverified = `${handshake}tls: failed to verify certificate: x509: `;
   assert.equal(

@@ -15,12 +15,13 @@
 // therefore never uses a plaintext connection to a TLS port, or a TLS connection to a plaintext
 // port. `onChange` listeners run after every state change.
 
-import { connect as connectSocket, type Socket } from "node:net";
+import type { Socket } from "node:net";
 import { systemErrorText } from "../../base/file-error.ts";
 import { Code, RpcError } from "../../wire/status.ts";
+import { connectSocket } from "../connect.ts";
 import { ClientSession } from "../http2/client/client-session.ts";
 import { joinHostPort } from "../resolver.ts";
-import { configureSocket, tcpOptions } from "../tcp.ts";
+import { tlsErrorText } from "../tls/tls-error-text.ts";
 import {
   type CallLimits,
   type CallOptions,
@@ -30,7 +31,7 @@ import {
   timeoutHeader,
 } from "./client-call.ts";
 import { CONTEXT_DEADLINE_EXCEEDED, Unprocessed } from "./client-errors.ts";
-import { type ClientTls, TlsDialer } from "./client-tls.ts";
+import { type ClientTls, dialTls } from "./client-tls.ts";
 
 export interface ChannelOptions extends CallLimits {
   readonly address: Address;
@@ -110,7 +111,6 @@ const PREFACE_ERROR_PREFIX = "error reading server preface: ";
 
 export class Channel implements Connection {
   readonly #options: ChannelOptions;
-  readonly #dialer: TlsDialer | undefined;
   readonly #listeners: (() => void)[] = [];
   #state: ChannelState = "idle";
   #session: ClientSession | undefined;
@@ -129,7 +129,6 @@ export class Channel implements Connection {
 
   constructor(options: ChannelOptions) {
     this.#options = options;
-    this.#dialer = options.tls && new TlsDialer(options.tls);
   }
 
   get state(): ChannelState {
@@ -233,15 +232,9 @@ export class Channel implements Connection {
   }
 
   #dial(address: ValidAddress): void {
-    let socket: Socket;
-    try {
-      socket = this.#openSocket(address);
-    } catch (error) {
-      this.#onFailure(undefined, (error as Error).message);
-      return;
-    }
-    const { authority, initialPing } = this.#options;
-    const scheme = this.#dialer ? "https" : "http";
+    const { authority, initialPing, tls } = this.#options;
+    const socket = tls === undefined ? connectSocket(address) : dialTls(address, tls);
+    const scheme = tls === undefined ? "http" : "https";
     const session = new ClientSession(
       socket,
       { scheme, authority },
@@ -287,20 +280,13 @@ export class Channel implements Connection {
     // Translate errors after the handshake too, because a TLS 1.3 server verifies the client
     // certificate only after the client considers the handshake complete.
     let errorPrefix = "";
-    socket.once(this.#dialer ? "secureConnect" : "connect", () => {
+    socket.once(this.#options.tls === undefined ? "connect" : "secureConnect", () => {
       errorPrefix = PREFACE_ERROR_PREFIX;
     });
     const fail = (text: string): void =>
       this.#onFailure(session, this.#state === "ready" ? text : errorPrefix + text);
     socket.on("error", (error) =>
-      fail(
-        dialErrorText(
-          error,
-          address,
-          /* isConnecting */ errorPrefix === "",
-          this.#dialer?.errorText,
-        ),
-      ),
+      fail(dialErrorText(error, address, /* isConnecting */ errorPrefix === "")),
     );
     socket.on("close", () => {
       fail("EOF");
@@ -308,13 +294,6 @@ export class Channel implements Connection {
       session.destroy();
       this.#draining.delete(session);
     });
-  }
-
-  /** @throws Error when certificates cannot be used */
-  #openSocket(address: ValidAddress): Socket {
-    if (this.#dialer !== undefined) return configureSocket(this.#dialer.connect(address));
-    const target = address.kind === "tcp" ? tcpOptions(address.host, address.port) : address;
-    return configureSocket(connectSocket(target));
   }
 
   #onFailure(session: ClientSession | undefined, reason: string, isGraceful = false): void {
@@ -384,12 +363,7 @@ type ValidAddress = Exclude<Address, { kind: "bad" }>;
  * Translates a socket error into Go's wording. `isConnecting` is true until the connection is
  * established, including its TLS handshake.
  */
-export function dialErrorText(
-  error: Error,
-  address: ValidAddress,
-  isConnecting: boolean,
-  tlsErrorText: (error: Error) => string | undefined = () => undefined,
-): string {
+export function dialErrorText(error: Error, address: ValidAddress, isConnecting: boolean): string {
   // Node may have tried both address families of a name.
   const first = error instanceof AggregateError ? (error.errors[0] as Error) : error;
   const { code = "", syscall } = first as NodeJS.ErrnoException;

@@ -7,7 +7,7 @@
 // next event-loop iteration, because a handler does not expect `onCancel` while it is sending. A
 // broken invariant still stops the process.
 
-import { InvariantError } from "../../base/assert.ts";
+import { externalError } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 
@@ -66,7 +66,6 @@ export function closeAfterError(
 }
 
 function logError(log: Logger, error: unknown): void {
-  if (error instanceof InvariantError) throw error;
-  const { message, stack } = error instanceof Error ? error : new Error(String(error));
+  const { message, stack } = externalError(error);
   log.error("a call failed because of an internal error", { error: message, stacktrace: stack });
 }

@@ -447,7 +447,7 @@ test("1,000 requests from one network do not delay a request from another", asyn
 test("thousands of simultaneous requests block the thread for only one slice", async (t) => {
   const client = await connect(t);
   const fakeListener = new FakeListener("http://127.0.0.1:0");
-  fakeListener.listener.serve((socket) => client.server.accept(socket));
+  fakeListener.listener.serve(silentLogger, (socket) => client.server.accept(socket));
   // A request takes a millisecond.
   const { monotonicMs } = clock;
   let nowMs = monotonicMs.call(clock);

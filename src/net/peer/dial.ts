@@ -4,11 +4,11 @@
 // port 238000. This code never throws for them. The dial fails like any other connection error and
 // is retried later, when the URL may have been corrected.
 
-import { connect, Socket } from "node:net";
+import { Socket } from "node:net";
 import { parseEtcdUrl } from "../../base/urls.ts";
-import { nodeTls } from "../lazy-node.ts";
+import { connectSocket, type DialTls } from "../connect.ts";
 import { joinHostPort } from "../resolver.ts";
-import { configureSocket, tcpOptions } from "../tcp.ts";
+import { serverNameError } from "../tls/certificate-checks.ts";
 import type { PeerTls } from "./peer-tls.ts";
 
 const MAX_PORT = 65_535;
@@ -78,28 +78,21 @@ const readBuffer = Buffer.allocUnsafeSlow(64 * 1024);
  * socket's "error" event.
  */
 export function dial(address: PeerAddress, options: DialOptions, hooks: DialHooks): Socket {
-  try {
-    if (address.invalidReason !== null) throw new Error(address.invalidReason);
-    return connectTo(address, options, hooks);
-  } catch (error) {
-    return new Socket().destroy(error as Error);
-  }
-}
-
-/** @throws Error */
-function connectTo(address: PeerAddress, options: DialOptions, hooks: DialHooks): Socket {
-  const { host, port, socketPath: path } = address;
-  const { tls, localAddress } = options;
-  const onReady = (): void => hooks.onReady();
+  const { host, port, socketPath: path, isSecure, invalidReason } = address;
+  if (invalidReason !== null) return new Socket().destroy(new Error(invalidReason));
   const callback = (length: number): boolean => {
     hooks.onData(readBuffer.subarray(0, length));
     return true;
   };
-  const connection = {
-    ...(path === null ? tcpOptions(host, port, localAddress) : { path }),
+  const socket = connectSocket(path === null ? { host, port } : { path }, {
+    tls: isSecure ? () => options.tls?.clientOptions(host) ?? defaultTls(host) : undefined,
+    localAddress: options.localAddress,
     onread: { buffer: readBuffer, callback },
-  };
-  if (!address.isSecure) return configureSocket(connect(connection, onReady));
-  const secureOptions = { ...connection, ...tls?.clientOptions(host) };
-  return configureSocket(nodeTls().connect(secureOptions, onReady));
+  });
+  return socket.once(isSecure ? "secureConnect" : "connect", () => hooks.onReady());
+}
+
+/** A member without peer TLS flags can still dial an https:// URL. */
+function defaultTls(host: string): DialTls {
+  return { serverName: host, verify: (certificate) => serverNameError(certificate, [host]) };
 }

@@ -22,7 +22,7 @@ import { NodeClock } from "../../io/node-clock.ts";
 import type { PeerError } from "../../io/peer-error.ts";
 import { type Message, MessageType, newMessage } from "../../wire/generated/messages/raft.ts";
 import { selfCertFiles } from "../tls/auto-tls.ts";
-import { RevocationList } from "../tls/certificate-checks.ts";
+import { RevocationList } from "../tls/revocation.ts";
 import { generateCert } from "../tls/self-cert.ts";
 import { PeerTls, type PeerTlsOptions } from "./peer-tls.ts";
 
@@ -379,8 +379,9 @@ test("a member dials only peers with an allowed name", () => {
   const errorWith = (allowedCns: string[]): string | undefined => {
     const deps = { clock: new NodeClock(), log: silentLogger };
     const tls = new PeerTls(options(peer, { trustedCaFile: peer.certFile, allowedCns }), deps);
-    const { raw } = new X509Certificate(read(peer.certFile));
-    return tls.clientOptions("127.0.0.1").checkServerIdentity!("", { raw } as never)?.message;
+    const { verify } = tls.clientOptions("127.0.0.1");
+    assert.ok(verify !== "skip");
+    return verify(new X509Certificate(read(peer.certFile))) ?? undefined;
   };
   assert.equal(errorWith(["other"]), undefined);
   assert.equal(errorWith(["member"]), "client certificate authentication failed");

@@ -5,16 +5,15 @@
 import { X509Certificate } from "node:crypto";
 import type { Socket } from "node:net";
 import { resolve } from "node:path";
-import type { ConnectionOptions, SecureContext, TLSSocket } from "node:tls";
+import type { SecureContext, TLSSocket } from "node:tls";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
-import { sniOption } from "../tcp.ts";
+import type { DialTls } from "../connect.ts";
 import { TlsAcceptor } from "../tls/acceptor.ts";
-import { allowlistError, allowsClientAuth, hostnameError } from "../tls/certificate-checks.ts";
+import { allowlistError, allowsClientAuth, serverNameError } from "../tls/certificate-checks.ts";
 import { HandshakeQueue } from "../tls/handshake-queue.ts";
 import { requiresClientCertificate, type TlsOptions } from "../tls/options.ts";
 import { readTlsFile } from "../tls/read-tls-file.ts";
-import { verificationError } from "../tls/tls-error-text.ts";
 import { ReloadingTlsContext } from "../tls/watched-files.ts";
 
 interface PeerDialFiles {
@@ -110,28 +109,16 @@ export class PeerTls {
   }
 
   /** Returns the TLS options of a connection to `host`. */
-  clientOptions(host: string): ConnectionOptions {
-    const { isSelfSigned } = this.#options;
+  clientOptions(host: string): DialTls {
+    const { isSelfSigned, serverName = "" } = this.#options;
+    const names = serverName === "" ? [host] : [host, serverName];
+    const verify = (certificate: X509Certificate): string | null =>
+      serverNameError(certificate, names) ?? allowlistError(certificate, this.#options);
     return {
-      ...sniOption(host),
       secureContext: this.currentContext(),
-      rejectUnauthorized: !isSelfSigned,
-      // Node calls this before sending any application data.
-      checkServerIdentity: (_, { raw }) => {
-        if (isSelfSigned) return undefined;
-        const certificate = new X509Certificate(raw);
-        const reason = this.#hostnameError(certificate, host);
-        const text =
-          reason === null ? allowlistError(certificate, this.#options) : verificationError(reason);
-        return text === null ? undefined : new Error(text);
-      },
+      serverName: host,
+      verify: isSelfSigned ? "skip" : verify,
     };
-  }
-
-  #hostnameError(certificate: X509Certificate, host: string): string | null {
-    const { serverName = "" } = this.#options;
-    const reason = hostnameError(certificate, host);
-    return reason !== null && serverName !== "" ? hostnameError(certificate, serverName) : reason;
   }
 }
 

@@ -127,13 +127,13 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
   /** Returns the server, and starts accepting connections on the first call. */
   #ensureServer(): PeerServer {
     if (this.#server !== null) return this.#server;
-    const { clock, listeners } = this.#options;
+    const { clock, log, listeners } = this.#options;
     const server = new PeerServer(clock, this);
     this.#server = server;
     this.#tls?.serve((socket) => server.accept(socket));
     for (const listener of listeners) {
       const { acceptsTls } = listener.endpoint;
-      listener.serve((socket) => this.#onSocket(socket, acceptsTls));
+      listener.serve(log, (socket) => this.#onSocket(socket, acceptsTls));
     }
     this.#scheduleTick();
     return server;
@@ -291,7 +291,6 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
       socket.destroy();
       return;
     }
-    socket.on("error", () => socket.destroy());
     this.#sockets.add(socket);
     socket.on("close", () => this.#sockets.delete(socket));
     this.#trackIncoming(socket);

@@ -5,6 +5,7 @@ import { connect, createServer, type Socket } from "node:net";
 import { networkInterfaces } from "node:os";
 import { type TestContext, test } from "node:test";
 import { Worker } from "node:worker_threads";
+import { silentLogger } from "../../base/log.ts";
 import { remoteAddressOf } from "../remote-address.ts";
 import { bindAll, endpointsOf, parseListenUrl } from "./listener.ts";
 
@@ -20,7 +21,7 @@ async function listen(t: TestContext, url: string, seen: string[]): Promise<numb
     for (const socket of sockets) socket.destroy();
     listener!.close();
   });
-  listener!.serve((socket) => {
+  listener!.serve(silentLogger, (socket) => {
     sockets.push(socket);
     seen.push(remoteAddressOf(socket).replace(/:\d+$/, ""));
     socket.end("x");

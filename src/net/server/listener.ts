@@ -6,10 +6,12 @@
 import { unlinkSync } from "node:fs";
 import { createServer, isIPv4, type ListenOptions, type Server, type Socket } from "node:net";
 import { systemErrorText } from "../../base/file-error.ts";
+import type { Logger } from "../../base/log.ts";
+import { runAcceptStep } from "../accept-step.ts";
+import { TCP_KEEPALIVE_DELAY_MS } from "../connect.ts";
 import { MAX_SOCKET_BACKLOG_BYTES } from "../http2/output-buffer.ts";
 import { MAX_WAITING_CONNECTIONS } from "../limits.ts";
 import { joinHostPort, lookupHost } from "../resolver.ts";
-import { TCP_KEEPALIVE_DELAY_MS } from "../tcp.ts";
 
 /**
  * The accept backlog. As in Go, it is as large as possible, and Linux caps it at
@@ -65,7 +67,7 @@ export class Listener {
         keepAliveInitialDelay: TCP_KEEPALIVE_DELAY_MS,
         highWaterMark: MAX_SOCKET_BACKLOG_BYTES,
       },
-      (socket) => this.#onSocket(socket),
+      (socket) => this.#onSocket(socket.on("error", () => socket.destroy())),
     );
     // `bind` reports its own errors. After a failed accept(2), the server keeps listening.
     this.#server.on("error", () => {});
@@ -119,9 +121,10 @@ export class Listener {
     });
   }
 
-  serve(onSocket: (socket: Socket) => void): void {
-    this.#onSocket = onSocket;
-    for (const socket of this.#waiting) onSocket(socket);
+  /** Passes each connection to `onSocket`. An error or exception closes only that connection. */
+  serve(log: Logger, onSocket: (socket: Socket) => void): void {
+    this.#onSocket = (socket) => runAcceptStep(socket, log, () => onSocket(socket));
+    for (const socket of this.#waiting) this.#onSocket(socket);
     this.#waiting.clear();
   }
 
@@ -148,7 +151,6 @@ export class Listener {
       return;
     }
     this.#waiting.add(socket);
-    socket.on("error", () => socket.destroy());
     socket.on("close", () => this.#waiting.delete(socket));
   }
 }

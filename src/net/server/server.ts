@@ -20,6 +20,7 @@ import type { Clock, Timer } from "../../io/io.ts";
 import { JobQueue } from "../../io/job-queue.ts";
 import { SharedBudget } from "../../io/shared-budget.ts";
 import type { ClientInfo, HttpHandler, MethodTable } from "../../wire/rpc.ts";
+import { runAcceptStep } from "../accept-step.ts";
 import { GrpcMetrics } from "../grpc/metrics.ts";
 import { GrpcService } from "../grpc/service.ts";
 import { Http1Server } from "../http1/server.ts";
@@ -213,7 +214,7 @@ export class ClientServer {
     this.#checkTls(listeners.map((listener) => listener.endpoint));
     for (const listener of listeners) {
       this.#listeners.push(listener);
-      listener.serve((socket) => this.#onSocket(socket, listener.endpoint));
+      listener.serve(this.#options.log, (socket) => this.#onSocket(socket, listener.endpoint));
     }
   }
 
@@ -292,7 +293,6 @@ export class ClientServer {
   // ── Connections ──
 
   #onSocket(socket: Socket, endpoint: ListenAddress): void {
-    socket.on("error", () => socket.destroy());
     const network = clientNetworkOf(socket.remoteAddress);
     this.#sockets.add(network, socket);
     if (this.#sockets.size > this.#limits.maxConnections) {
@@ -322,12 +322,12 @@ export class ClientServer {
       socket.destroy();
       return;
     }
-    this.#tls.accept(socket, bytes);
+    const tls = this.#tls;
+    runAcceptStep(socket, this.#options.log, () => tls.accept(socket, bytes));
   }
 
   /** Called after the TLS handshake. The protocol is sniffed because not every client uses ALPN. */
   #onSecure(socket: TLSSocket): void {
-    socket.on("error", () => socket.destroy());
     this.#sniff(socket, (protocol, bytes) => this.#serve(socket, protocol, bytes));
   }
 

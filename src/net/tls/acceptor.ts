@@ -5,33 +5,35 @@
 //   accept ─► ClientHello received ─► handshake queue ─► OpenSSL: chain, validity, key usage
 //     ─► names, address, revocation list ─► onSecure
 //
+// Every callback below runs in `runAcceptStep`, so an exception ends only its connection.
+//
 // Rejected connections are logged with the error messages of Go's TLS library, as in etcd, because
 // operators and scripts search for those messages.
 
 import type { X509Certificate } from "node:crypto";
-import { lookup, reverse } from "node:dns/promises";
 import type { Socket } from "node:net";
 import type { TLSSocket } from "node:tls";
 import type { Fields, Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import type { RejectedConnection } from "../../wire/rpc.ts";
+import { runAcceptStep } from "../accept-step.ts";
 import { nodeTls } from "../lazy-node.ts";
-import { remoteAddressOf } from "../remote-address.ts";
+import { remoteAddressOf, setClientName } from "../remote-address.ts";
+import { lookupHost, lookupNames } from "../resolver.ts";
 import {
   allowlistError,
   allowsClientAuth,
   commonNameOf,
-  expiryError,
   hostnameError,
-  RevocationList,
-  revocationError,
   subjectAltNames,
 } from "./certificate-checks.ts";
+import { peerChain } from "./chains.ts";
 import { ClientHello } from "./client-hello.ts";
 import type { HandshakeQueue } from "./handshake-queue.ts";
 import { writeLargeBuffersSeparately } from "./large-writes.ts";
 import { checkOptions, requiresClientCertificate, type TlsOptions } from "./options.ts";
 import { readTlsFile } from "./read-tls-file.ts";
+import { RevocationList, revocationError } from "./revocation.ts";
 import { chainErrorText, tlsErrorText, verificationError } from "./tls-error-text.ts";
 import { ReloadingTlsContext, WatchedFiles } from "./watched-files.ts";
 
@@ -50,12 +52,12 @@ export interface TlsAcceptorOptions {
   /** Shared by all ports of a process. */
   readonly handshakes: HandshakeQueue;
   onSecure(socket: TLSSocket): void;
-  /** Called when a client's certificate has been verified. */
+  /** Called when a client's chain has been verified. See `peerChain`. */
   readonly onClientCertificate?:
-    | ((socket: TLSSocket, certificate: X509Certificate) => void)
+    | ((socket: TLSSocket, chain: readonly X509Certificate[]) => void)
     | undefined;
-  /** Called after a rejected connection has been logged. */
-  onRejected(rejected: RejectedConnection, certificate: X509Certificate | undefined): void;
+  /** Called after a rejected connection has been logged. `chain` may be empty. */
+  onRejected(rejected: RejectedConnection, chain: readonly X509Certificate[]): void;
 }
 
 /** Socket internals that Node's own TLS server uses but its types do not declare. */
@@ -74,6 +76,10 @@ interface ConnectionAttempt {
 }
 
 const NO_CERTIFICATE = "tls: client didn't provide a certificate";
+
+const PURPOSE_HINT =
+  "where present, the certificate's keyUsage must include digitalSignature, its nsCertType must " +
+  "include client, and each CA's extendedKeyUsage must include clientAuth";
 
 /** The client disconnected during the handshake. */
 const CLOSED: Error & { readonly code: string } = Object.assign(new Error(), {
@@ -101,22 +107,24 @@ export class TlsAcceptor {
   /** Starts the handshake. `received` contains the bytes that were already read from the socket. */
   accept(socket: Socket, received: Buffer | null = null): void {
     const attempt = { address: remoteAddressOf(socket), isDone: false };
-    const reject = (reason: string): void => {
-      attempt.isDone = true;
-      this.#logRejection(reason, attempt.address, { "server-name": "" });
-      socket.destroy();
-    };
-    const hello = new ClientHelloReader(socket);
+    const { handshakes, log } = this.#options;
+    const reject = (reason: string): void =>
+      runAcceptStep(socket, log, () => {
+        attempt.isDone = true;
+        this.#logRejection(reason, attempt.address, { "server-name": "" });
+        socket.destroy();
+      });
+    const hello = new ClientHelloReader(socket, log);
     const releaseHandshake = (): void => {
       this.#pending.delete(socket);
       handshakes.done(handshake);
     };
-    const begin = (): void => {
-      if (socket.destroyed) return;
-      hello.putBack();
-      this.#runHandshake(socket, attempt, releaseHandshake);
-    };
-    const { handshakes } = this.#options;
+    const begin = (): void =>
+      runAcceptStep(socket, log, () => {
+        if (socket.destroyed) return;
+        hello.putBack();
+        this.#runHandshake(socket, attempt, releaseHandshake);
+      });
     const handshake = handshakes.add(socket, { begin, reject });
     this.#pending.add(socket);
     socket.on("close", releaseHandshake);
@@ -134,17 +142,13 @@ export class TlsAcceptor {
     for (const socket of this.#pending) socket.destroy();
   }
 
-  /**
-   * Returns the reason why this client certificate is rejected, or null if there is none. Its chain
-   * has already been verified, possibly in an earlier connection whose session is being resumed.
-   */
-  certificateError(certificate: X509Certificate): string | null {
-    const expired = expiryError(certificate.validTo, this.#options.clock.wallMs());
-    if (expired !== null) return verificationError(expired);
-    return (
-      allowlistError(certificate, this.#options.tls) ??
-      revocationError(certificate, this.#revocationList.current())
-    );
+  /** Returns why a chain that OpenSSL has verified is rejected, or null. */
+  certificateError(chain: readonly X509Certificate[]): string | null {
+    const { tls, clock } = this.#options;
+    const reason = allowlistError(chain[0]!, tls);
+    const list = this.#revocationList.current();
+    if (reason !== null || list === undefined) return reason;
+    return revocationError(chain, list, { cas: this.#context.trustedCas(), nowMs: clock.wallMs() });
   }
 
   /** Runs the handshake, and calls `onHandshakeDone` when OpenSSL has completed it. */
@@ -164,14 +168,13 @@ export class TlsAcceptor {
       requestCert: this.#requiresCertificate,
       rejectUnauthorized: this.#requiresCertificate,
     }) as ServerSocket;
-    const onFailure = (error: Error & { readonly code?: string }): void => {
-      if (attempt.isDone) return;
-      attempt.isDone = true;
-      this.#reject(socket, attempt, tlsErrorText(error) ?? socketErrorText(error));
-    };
-    socket.on("error", onFailure);
-    socket.on("close", () => onFailure(CLOSED));
-    socket.once("secure", () => {
+    const onFailure = (error: Error & { readonly code?: string }): void =>
+      runAcceptStep(socket, log, () => {
+        if (attempt.isDone) return;
+        attempt.isDone = true;
+        this.#reject(socket, attempt, tlsErrorText(error) ?? socketErrorText(error));
+      });
+    const onSecure = (): Promise<void> => {
       attempt.isDone = true;
       onHandshakeDone();
       socket._releaseControl();
@@ -179,15 +182,11 @@ export class TlsAcceptor {
       socket.on("error", () => socket.destroy());
       // Reject renegotiation, as Go does, because it could switch to another certificate.
       socket.on("secure", () => socket.destroy());
-      // An unhandled promise rejection here would let one connection crash the member.
-      this.#verifyClient(socket, attempt).catch((error: Error) => {
-        log.error("failed to serve a connection", {
-          error: error.message,
-          stacktrace: error.stack,
-        });
-        socket.destroy();
-      });
-    });
+      return this.#verifyClient(socket, attempt);
+    };
+    socket.on("error", onFailure);
+    socket.on("close", () => onFailure(CLOSED));
+    socket.once("secure", () => runAcceptStep(socket, log, onSecure));
   }
 
   /**
@@ -195,18 +194,21 @@ export class TlsAcceptor {
    * @throws Error as a rejection of the returned promise
    */
   async #verifyClient(socket: ServerSocket, attempt: ConnectionAttempt): Promise<void> {
-    const certificate = socket.getPeerX509Certificate();
+    const chain = peerChain(socket);
+    const [certificate] = chain;
     if (certificate === undefined) {
       if (this.#requiresCertificate) this.#reject(socket, attempt, NO_CERTIFICATE);
       else this.#options.onSecure(socket);
       return;
     }
-    const reason = this.#chainError(socket, certificate) ?? this.certificateError(certificate);
-    socket.authorized = reason === null;
-    if (reason === null) this.#options.onClientCertificate?.(socket, certificate);
-    if (reason !== null) this.#reject(socket, attempt, reason, certificate);
-    else if (this.#options.verifiesSourceAddress)
-      await this.#checkSourceAddress(socket, attempt, certificate);
+    const reason = this.#chainError(socket, certificate) ?? this.certificateError(chain);
+    if (reason !== null) {
+      this.#reject(socket, attempt, reason, chain);
+      return;
+    }
+    setClientName(socket, commonNameOf(certificate));
+    this.#options.onClientCertificate?.(socket, chain);
+    if (this.#options.verifiesSourceAddress) await this.#checkSourceAddress(socket, attempt, chain);
     else this.#options.onSecure(socket);
   }
 
@@ -216,22 +218,21 @@ export class TlsAcceptor {
     const code = _handle === null ? "" : _handle.verifyError()?.code;
     if (code === undefined) return null;
     const reason = chainErrorText(code) ?? verificationError(code);
-    // Go does not check the key usage extension, so a certificate that etcd accepted can fail here.
+    // Go checks only the extended key usage, so a chain that etcd accepted can fail here. OpenSSL
+    // does not report which of its further conditions has failed.
     const needsHint = code === "INVALID_PURPOSE" && allowsClientAuth(certificate);
-    return needsHint
-      ? `${reason} (a client certificate needs the key usage digitalSignature)`
-      : reason;
+    return needsHint ? `${reason} (${PURPOSE_HINT})` : reason;
   }
 
   async #checkSourceAddress(
     socket: TLSSocket,
     attempt: ConnectionAttempt,
-    certificate: X509Certificate,
+    chain: readonly X509Certificate[],
   ): Promise<void> {
     const address = socket.remoteAddress?.replace(/^::ffff:/, "");
     // A client on a Unix socket has no address to check.
-    const reason = address === undefined ? null : await sourceAddressError(certificate, address);
-    if (reason !== null) this.#reject(socket, attempt, reason, certificate);
+    const reason = address === undefined ? null : await sourceAddressError(chain[0]!, address);
+    if (reason !== null) this.#reject(socket, attempt, reason, chain);
     else if (!socket.destroyed) this.#options.onSecure(socket);
   }
 
@@ -239,16 +240,16 @@ export class TlsAcceptor {
     socket: TLSSocket & { readonly servername?: string | false | null },
     { address }: ConnectionAttempt,
     error: string,
-    certificate?: X509Certificate,
+    chain: readonly X509Certificate[] = [],
   ): void {
-    const names = certificate === undefined ? undefined : subjectAltNames(certificate);
+    const names = chain[0] === undefined ? undefined : subjectAltNames(chain[0]);
     const fields = {
       "server-name": socket.servername || "",
       ...(names === undefined
         ? {}
         : { "ip-addresses": names.ipAddresses, "dns-names": names.dnsNames }),
     };
-    this.#logRejection(error, address, fields, certificate);
+    this.#logRejection(error, address, fields, chain);
     // Send close_notify first, so that the client sees EOF rather than a reset.
     socket.destroySoon();
   }
@@ -257,7 +258,7 @@ export class TlsAcceptor {
     reason: string,
     remoteAddress: string,
     fields: Fields,
-    certificate?: X509Certificate,
+    chain: readonly X509Certificate[] = [],
   ): void {
     const { log, endpoint } = this.#options;
     const text = `rejected connection on ${endpoint} endpoint`;
@@ -265,20 +266,22 @@ export class TlsAcceptor {
     // Clients that disconnect during the handshake are normal, so etcd logs them at debug level.
     if (reason === "EOF") log.debug(text, allFields);
     else log.warn(text, allFields);
-    const commonName = certificate === undefined ? "" : commonNameOf(certificate);
-    this.#options.onRejected({ remoteAddress, commonName, reason }, certificate);
+    const commonName = chain[0] === undefined ? "" : commonNameOf(chain[0]);
+    this.#options.onRejected({ remoteAddress, commonName, reason }, chain);
   }
 }
 
 /** Buffers the ClientHello until OpenSSL takes over the socket. */
 class ClientHelloReader {
   readonly #socket: Socket;
+  readonly #log: Logger;
   readonly #hello = new ClientHello();
   #isComplete = false;
   #done: (error: string | null) => void = () => {};
 
-  constructor(socket: Socket) {
+  constructor(socket: Socket, log: Logger) {
     this.#socket = socket;
+    this.#log = log;
   }
 
   /**
@@ -297,7 +300,10 @@ class ClientHelloReader {
     this.#socket.unshift(this.#hello.bytes);
   }
 
-  readonly #onData = (chunk: Buffer): void => {
+  readonly #onData = (chunk: Buffer): void =>
+    runAcceptStep(this.#socket, this.#log, () => this.#push(chunk));
+
+  #push(chunk: Buffer): void {
     const helloState = this.#hello.push(chunk);
     if (this.#isComplete) {
       // More data arrived after the ClientHello, although a well-behaved client waits for the
@@ -310,7 +316,7 @@ class ClientHelloReader {
     this.#done(
       helloState === "complete" ? null : "tls: first record does not look like a TLS handshake",
     );
-  };
+  }
 
   #stop(): void {
     this.#socket.removeListener("data", this.#onData);
@@ -354,12 +360,12 @@ async function sourceAddressError(
 async function resolvesTo(address: string, dnsNames: readonly string[]): Promise<boolean> {
   const names = dnsNames.filter((name) => !name.startsWith("*."));
   const suffixes = dnsNames.filter((name) => name.startsWith("*.")).map((name) => name.slice(1));
-  for (const name of await reverse(address).catch(() => [])) {
+  for (const name of await lookupNames(address)) {
     if (names.includes(name) || suffixes.some((suffix) => name.endsWith(suffix))) return true;
   }
   for (const name of names) {
-    const addresses = await lookup(name, { all: true }).catch(() => []);
-    if (addresses.some((found) => found.address === address)) return true;
+    const addresses = await lookupHost(name).catch((): readonly string[] => []);
+    if (addresses.includes(address)) return true;
   }
   return false;
 }

@@ -5,7 +5,7 @@
 import type { X509Certificate } from "node:crypto";
 import type { Socket } from "node:net";
 import type { Clock } from "../../io/io.ts";
-import { isSignedBy, leadsTo, subjectText } from "./chains.ts";
+import { keyIdOf, signersOf, subjectText } from "./chains.ts";
 
 /** Long enough to include a weekly job. */
 const REMEMBER_MS = 8 * 24 * 3600 * 1000;
@@ -14,8 +14,6 @@ export const MAX_DISCONNECTED_CLIENTS = 1000;
 /** These keep the health report small. */
 const MAX_LISTED_CLIENTS = 10;
 const MAX_SUBJECT_LENGTH = 128;
-/** Real chains are shorter, and a client could otherwise make us verify a hundred signatures. */
-const MAX_CHAIN_LENGTH = 5;
 
 /** See `TrustedCa` in proto/quorate.proto. */
 export interface CaClients {
@@ -26,7 +24,7 @@ export interface CaClients {
 interface Client {
   /** The subject and the address, which stay the same when the certificate is renewed. */
   readonly name: string;
-  /** See `keyOf`. Empty if unknown, as after a resumed TLS session, which has no chain. */
+  /** See `keyIdOf`. Empty if unknown, as for a CA that has since been renewed. */
   readonly caKeys: readonly string[];
   connectionCount: number;
   disconnectedAtMs: number;
@@ -43,14 +41,19 @@ export class CaUsers {
     this.#clock = clock;
   }
 
-  /** Records a connection whose certificate has been verified against `bundle`. */
-  track(socket: Socket, certificate: X509Certificate, bundle: readonly X509Certificate[]): void {
+  /** Records a connection whose chain has been verified against `bundle`. */
+  track(
+    socket: Socket,
+    chain: readonly X509Certificate[],
+    bundle: readonly X509Certificate[],
+  ): void {
+    const certificate = chain[0]!;
     const address = socket.remoteAddress?.replace(/^::ffff:/, "") ?? "a Unix socket";
     const id = idOf(certificate, address);
     const client = this.#connected.get(id) ??
       this.#disconnected.get(id) ?? {
         name: `${subjectText(certificate).slice(0, MAX_SUBJECT_LENGTH) || "no subject"} at ${address}`,
-        caKeys: signersOf(certificate, bundle).map(keyOf),
+        caKeys: signersOf(chain, bundle).map(keyIdOf),
         connectionCount: 0,
         disconnectedAtMs: 0,
       };
@@ -74,7 +77,7 @@ export class CaUsers {
   /** Returns the clients that may depend on `ca`, most recently seen first. */
   clientsOf(ca: X509Certificate): CaClients {
     this.#forgetOldest();
-    const key = keyOf(ca);
+    const key = keyIdOf(ca);
     const nowMs = this.#clock.monotonicMs();
     const seen = new Set<string>();
     const clients: CaClients["clients"] = [];
@@ -105,27 +108,4 @@ export class CaUsers {
 
 function idOf(certificate: X509Certificate, address: string): string {
   return `${certificate.fingerprint256} ${address}`;
-}
-
-/** Returns the CAs of `bundle` to which a chain of signatures leads, regardless of expiry. */
-export function signersOf(
-  leaf: X509Certificate,
-  bundle: readonly X509Certificate[],
-): X509Certificate[] {
-  const chain: X509Certificate[] = [];
-  let next: X509Certificate | undefined = leaf;
-  for (
-    let at = 0;
-    next !== undefined && at < MAX_CHAIN_LENGTH;
-    at++, next = next.issuerCertificate
-  ) {
-    // A client can append any certificate to its chain.
-    if (chain.length === 0 || isSignedBy(chain.at(-1)!, next)) chain.push(next);
-  }
-  return bundle.filter((ca) => leadsTo(chain, ca));
-}
-
-/** Identifies a CA by its key, because a successor often has the same subject. */
-function keyOf({ publicKey }: X509Certificate): string {
-  return publicKey.export({ type: "spki", format: "der" }).toString("base64");
 }

@@ -4,6 +4,7 @@ import { X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
+import { revocationList } from "../../../test/support/net/authority.ts";
 import { findRoot } from "../../../test/support/repository.ts";
 import { TYPESCRIPT_ARGS } from "../../../tools/paths.ts";
 import {
@@ -11,9 +12,8 @@ import {
   allowsClientAuth,
   commonNameOf,
   hostnameError,
-  type RevocationList,
-  revocationError,
 } from "./certificate-checks.ts";
+import { RevocationList } from "./revocation.ts";
 import { generateCert } from "./self-cert.ts";
 
 /** Made with `openssl req -x509 -subj "/CN=ann/CN=root"`. */
@@ -83,9 +83,11 @@ test("a server-only certificate is detected", () => {
 });
 
 test("a serial number is looked up without its leading zeros", () => {
-  const list = { has: (serial: string) => serial === "abc" } as unknown as RevocationList;
-  const certificate = { serialNumber: "0ABC" } as X509Certificate;
-  assert.equal(revocationError(certificate, list), "transport: certificate serial abc revoked");
+  const list = new RevocationList(revocationList(["0abc", "00ff"]));
+  assert.deepEqual(
+    ["0ABC", "abc", "FF", "bc"].map((serial) => list.has(serial)),
+    [true, true, true, false],
+  );
 });
 
 test("a wildcard stands for exactly one label, even in a short name", () => {

@@ -1,15 +1,70 @@
-// Relates certificates to the CAs that signed them, for reports and configuration checks. Whether a
-// connection is accepted is decided by OpenSSL alone.
+// Relates certificates to the CAs that signed them, for reports, configuration checks and
+// revocation. Nothing here admits a chain that OpenSSL has rejected.
 
 import type { X509Certificate } from "node:crypto";
+import type { DetailedPeerCertificate, TLSSocket } from "node:tls";
 import { nodeCrypto } from "../lazy-node.ts";
 import { PEM_CERTIFICATE_PATTERN } from "./certificate-checks.ts";
 import { readTlsFile } from "./read-tls-file.ts";
 
+/**
+ * Real chains are shorter, and a client could otherwise make us verify a hundred signatures.
+ * @atLeast 4 An ordinary chain must fit.
+ */
+const MAX_CHAIN_LENGTH = 10;
+/** Parsing costs a tenth of a handshake, and most connections repeat a few certificates. */
+const MAX_CACHED_CERTIFICATES = 64;
+
+/** By SHA-256 fingerprint. */
+const parsedCertificates = new Map<string, X509Certificate>();
+
+/**
+ * Returns the other side's certificate, if it sent one, followed by its issuers. Node finds these
+ * by name among the certificates that were sent and the trusted CAs, and verifies no signature.
+ *
+ * `getPeerX509Certificate` is not used, because it leaks about 5 kB of native memory for each
+ * further certificate that was sent, and anyone can send a hundred in each handshake.
+ */
+export function peerChain(socket: TLSSocket): X509Certificate[] {
+  const chain: X509Certificate[] = [];
+  // The object is empty without a certificate, and null once the socket is destroyed.
+  let link: Partial<DetailedPeerCertificate> | undefined = socket.getPeerCertificate(true);
+  while (link?.raw !== undefined && chain.length < MAX_CHAIN_LENGTH) {
+    chain.push(parseCached(link.fingerprint256!, link.raw));
+    link = link.issuerCertificate === link ? undefined : link.issuerCertificate;
+  }
+  return chain;
+}
+
+function parseCached(fingerprint: string, der: Buffer): X509Certificate {
+  let certificate = parsedCertificates.get(fingerprint);
+  if (certificate === undefined) {
+    certificate = new (nodeCrypto().X509Certificate)(der);
+    if (parsedCertificates.size >= MAX_CACHED_CERTIFICATES) parsedCertificates.clear();
+    parsedCertificates.set(fingerprint, certificate);
+  }
+  return certificate;
+}
+
 /** Returns the certificates in a PEM file. @throws Error if it is unreadable or malformed */
 export function readCertificates(path: string): X509Certificate[] {
-  const pems = readTlsFile(path).toString("latin1").match(PEM_CERTIFICATE_PATTERN) ?? [];
-  return pems.map((pem) => new (nodeCrypto().X509Certificate)(pem));
+  return parseCertificates(readTlsFile(path));
+}
+
+/** @throws Error if a certificate is malformed */
+export function parseCertificates(pem: Buffer): X509Certificate[] {
+  const blocks = pem.toString("latin1").match(PEM_CERTIFICATE_PATTERN) ?? [];
+  return blocks.map((block) => new (nodeCrypto().X509Certificate)(block));
+}
+
+/** Identifies a CA by its key, because a successor often has the same subject. */
+export function keyIdOf(certificate: X509Certificate): string {
+  try {
+    return certificate.publicKey.export({ type: "spki", format: "der" }).toString("base64");
+  } catch {
+    // Go accepts a bundle in which some CA has a key of an unknown type, but Node's getter throws.
+    return certificate.fingerprint256;
+  }
 }
 
 /** Returns the subject on one line, such as "O=example, CN=etcd-ca". */
@@ -25,6 +80,21 @@ export function isSignedBy(certificate: X509Certificate, ca: X509Certificate): b
 /** Reports whether a certificate of `chain` is `ca` itself or was signed by it. */
 export function leadsTo(chain: readonly X509Certificate[], ca: X509Certificate): boolean {
   return chain.some((link) => link.fingerprint256 === ca.fingerprint256 || isSignedBy(link, ca));
+}
+
+/**
+ * Returns the CAs of `bundle` from which signatures lead to `chain[0]`, regardless of expiry. They
+ * are verified from the CA downward, because a key that the client chose can be very slow to use.
+ */
+export function signersOf(
+  chain: readonly X509Certificate[],
+  bundle: readonly X509Certificate[],
+): X509Certificate[] {
+  return bundle.filter((ca) => {
+    let at = chain.findIndex((link) => leadsTo([link], ca));
+    while (at > 0 && isSignedBy(chain[at - 1]!, chain[at]!)) at--;
+    return at === 0;
+  });
 }
 
 /**

@@ -2,21 +2,15 @@
 
 import type { SecureContext, SecureContextOptions } from "node:tls";
 import { nodeCrypto, nodeTls } from "../lazy-node.ts";
-import { RevocationList } from "./certificate-checks.ts";
 import { checkOptions, requiresClientCertificate, type TlsOptions } from "./options.ts";
 import { readTlsFile } from "./read-tls-file.ts";
+import { RevocationList } from "./revocation.ts";
 import { arrangeCas, type TrustStore } from "./trust-store.ts";
 
 /** The last line of a PEM block. */
 const PEM_END = /-----END [A-Z0-9 ]+-----/;
 
 type Version = "TLSv1.2" | "TLSv1.3";
-
-/**
- * OpenSSL requires a session ID context to resume sessions with client certificates, and any value
- * works. Sessions never resume across TLS contexts, because each has its own ticket keys.
- */
-const SESSION_ID_CONTEXT = "quorate";
 
 /**
  * A suffix for cipher lists that allows 1024-bit RSA keys, as Go does. In OpenSSL 3, this level
@@ -77,7 +71,9 @@ export function contextOptions(
     ...(ca === undefined ? {} : { ca }),
     // As in Go, every certificate in the bundle is a trust anchor, even an intermediate CA.
     allowPartialTrustChain: true,
-    sessionIdContext: SESSION_ID_CONTEXT,
+    // A resumed session has no chain to check, and OpenSSL issues tickets before our own checks can
+    // reject a client. Without tickets nothing is resumed, because Node keeps no session cache.
+    ...(verifiesRemote ? { secureOptions: nodeCrypto().constants.SSL_OP_NO_TICKET } : {}),
     minVersion: isTls13Only ? "TLSv1.3" : minVersion,
     ...(maxVersion === undefined ? {} : { maxVersion }),
     ciphers: `${openSslCiphers(isTls13Only ? [] : cipherSuites)}:${GO_SECURITY_LEVEL}`,

@@ -119,7 +119,7 @@ test("a client's certificate and its CA are tracked until its last connection cl
   monitor.add("client", { ...next.issue("member"), trustedCaFile });
   const { cert } = old.issue("app", { days: 2 });
   const sockets = [new Socket(), new Socket()];
-  for (const socket of sockets) monitor.trackClient(socket, new X509Certificate(cert));
+  for (const socket of sockets) monitor.trackClient(socket, [new X509Certificate(cert)]);
   for (const socket of sockets) {
     assert.deepEqual(daysLeft(monitor), [
       "member CN=member 100",
@@ -135,7 +135,7 @@ test("only the client certificates that expire first are reported", () => {
   const monitor = new ExpiryMonitor(new SteppedClock(Date.now()), silentLogger);
   const authority = new CertificateAuthority(root, "clients");
   for (const days of [9, 5, 7, 8, 3, 6]) {
-    monitor.trackClient(new Socket(), new X509Certificate(authority.issue("app", { days }).cert));
+    monitor.trackClient(new Socket(), [new X509Certificate(authority.issue("app", { days }).cert)]);
   }
   assert.deepEqual(daysLeft(monitor), ["client CN=app 3", "client CN=app 5", "client CN=app 6"]);
 });
@@ -147,7 +147,7 @@ test("a CA is in use until its clients have connected with other certificates, o
   monitor.add("client", { ...next.issue("member"), trustedCaFile });
   const connect = (ca: CertificateAuthority, name: string): Socket => {
     const socket = new Socket();
-    monitor.trackClient(socket, new X509Certificate(ca.issue(name).cert));
+    monitor.trackClient(socket, [new X509Certificate(ca.issue(name).cert)]);
     return socket;
   };
   const usersOf = (subject: string): string[] => {
@@ -170,7 +170,7 @@ test("a CA is in use until its clients have connected with other certificates, o
   const certificate = new X509Certificate(old.issue("pod").cert);
   for (let at = 0; at <= MAX_DISCONNECTED_CLIENTS; at++) {
     const socket = Object.assign(new EventEmitter(), { remoteAddress: `2001:db8::${at}` });
-    monitor.trackClient(socket as Socket, certificate);
+    monitor.trackClient(socket as Socket, [certificate]);
     socket.emit("close");
   }
   const { clientCount } = monitor.trustedCas().find(({ subject }) => subject === "CN=old")!;

@@ -15,8 +15,15 @@ import type { Socket } from "node:net";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Timer } from "../../io/io.ts";
-import { type CaClients, CaUsers, signersOf } from "./ca-users.ts";
-import { isSignedBy, leadsTo, readCertificates, renewedCaError, subjectText } from "./chains.ts";
+import { type CaClients, CaUsers } from "./ca-users.ts";
+import {
+  isSignedBy,
+  leadsTo,
+  readCertificates,
+  renewedCaError,
+  signersOf,
+  subjectText,
+} from "./chains.ts";
 import { checkTlsFiles } from "./context.ts";
 import type { TlsOptions } from "./options.ts";
 import { WatchedFiles } from "./watched-files.ts";
@@ -109,11 +116,12 @@ export class ExpiryMonitor {
     this.#timer ??= this.#clock.after(DAY_MS, () => this.#warnDaily());
   }
 
-  /** Tracks a client's verified certificate until its connection closes. */
-  trackClient(socket: Socket, certificate: X509Certificate): void {
+  /** Tracks a client's verified chain until its connection closes. */
+  trackClient(socket: Socket, chain: readonly X509Certificate[]): void {
     if (socket.destroyed) return;
+    const certificate = chain[0]!;
     const bundle = this.#bundleOf("client");
-    this.#caUsers.track(socket, certificate, bundle);
+    this.#caUsers.track(socket, chain, bundle);
     const key = certificate.fingerprint256;
     const client = this.#clients.get(key) ?? {
       certificate,
@@ -133,11 +141,13 @@ export class ExpiryMonitor {
     });
   }
 
-  /** Reports whether a trusted CA has signed the certificate, or had until the CA was retired. */
-  isKnownClient(certificate: X509Certificate, address: string): boolean {
+  /** Reports whether a trusted CA has signed the chain, or had until the CA was retired. */
+  isKnownClient(chain: readonly X509Certificate[], address: string): boolean {
+    const [certificate] = chain;
+    if (certificate === undefined) return false;
     return (
       this.#caUsers.has(certificate, address) ||
-      signersOf(certificate, this.#bundleOf("client")).length > 0
+      signersOf(chain, this.#bundleOf("client")).length > 0
     );
   }
 

@@ -2,10 +2,9 @@
 // clients.
 
 import assert from "node:assert/strict";
-import { generateKeyPairSync, X509Certificate } from "node:crypto";
+import { generateKeyPairSync } from "node:crypto";
 import dns from "node:dns/promises";
 import { mkdtempSync, readFileSync, writeFileSync } from "node:fs";
-import { syncBuiltinESMExports } from "node:module";
 import {
   type AddressInfo,
   createServer,
@@ -15,7 +14,7 @@ import {
 } from "node:net";
 import { join } from "node:path";
 import { after, test } from "node:test";
-import { type ConnectionOptions, connect, type TLSSocket } from "node:tls";
+import { type ConnectionOptions, connect, createSecureContext, type TLSSocket } from "node:tls";
 import { SteppedClock } from "../../../test/support/manual-clock.ts";
 import { CertificateAuthority, type Identity } from "../../../test/support/net/authority.ts";
 import { findRoot } from "../../../test/support/repository.ts";
@@ -41,11 +40,15 @@ class TestPort {
   readonly handshakes: HandshakeQueue = new HandshakeQueue(this.clock);
   readonly rejections: string[] = [];
   readonly errors: string[] = [];
+  /** The latest session that a client could try to resume, even if it was then rejected. */
+  lastSession: Buffer | undefined;
   serve: (socket: Socket) => void = (socket) => void socket.write("welcome");
   readonly #server: Server;
   readonly #sockets = new Set<Socket>();
 
   constructor(options: Partial<TlsOptions> = {}, verifiesSourceAddress = false) {
+    // OpenSSL uses the real time.
+    this.clock.advance(Date.now() - this.clock.wallMs());
     const tls = { certFile: server.certFile, keyFile: server.keyFile, ...options };
     const recordRejection = (
       _: string,
@@ -96,13 +99,8 @@ class TestPort {
       const socket = connect({ ...target, ...credentials, ...options });
       socket.on("error", () => socket.destroy());
       socket.on("close", () => resolve(undefined));
-      // The session ticket may arrive before or after the server's first bytes.
-      const session = new Promise<Buffer | undefined>((resolveSession) =>
-        socket.once("session", resolveSession),
-      );
-      socket.once("data", async () => {
-        resolve({ socket, session: socket.isSessionReused() ? undefined : await session });
-      });
+      socket.on("session", (session: Buffer) => (this.lastSession = session));
+      socket.once("data", () => resolve({ socket }));
     });
   }
 
@@ -114,46 +112,42 @@ class TestPort {
 
 interface Admitted {
   readonly socket: TLSSocket;
-  readonly session: Buffer | undefined;
 }
 
-test("a session is resumed, but not after the trusted CAs change", async () => {
+test("a new revocation list or CA file applies to the next connection", async () => {
   const trustedCaFile = join(root, "trusted.crt");
   writeFileSync(trustedCaFile, authority.cert);
   // Write an empty CRL.
   authority.revoke();
   const testPort = await new TestPort({ trustedCaFile, crlFile: authority.crlFile }).open();
   const first = await testPort.connect(client);
-  const again = await testPort.connect(client, { session: first!.session });
-  assert.equal(again?.socket.isSessionReused(), true);
 
-  // Open connections survive, but a revoked client cannot resume its session.
+  // Open connections survive.
   authority.revoke(client);
-  assert.equal(await testPort.connect(client, { session: first!.session }), undefined);
+  assert.equal(await testPort.connect(client), undefined);
   assert.match(testPort.rejections.at(-1)!, /^transport: certificate serial [0-9a-f]+ revoked$/);
   assert.equal(first!.socket.destroyed, false);
 
   const next = new CertificateAuthority(root, "next");
   const newcomer = next.issue("newcomer", { hosts: [] });
   const known = authority.issue("known", { hosts: [] });
-  const admitted = await testPort.connect(known);
+  assert.ok(await testPort.connect(known));
   assert.equal(await testPort.connect(newcomer), undefined);
   writeFileSync(trustedCaFile, next.cert);
   assert.ok(await testPort.connect(newcomer));
-  assert.equal(await testPort.connect(known, { session: admitted!.session }), undefined);
+  assert.equal(await testPort.connect(known), undefined);
   assert.match(testPort.rejections.at(-1)!, /x509: certificate signed by unknown authority$/);
 });
 
-test("a client whose certificate has expired cannot resume its session", async () => {
-  const testPort = await new TestPort({ trustedCaFile: authority.certFile }).open();
-  const first = await testPort.connect(client);
-  assert.ok(await testPort.connect(client, { session: first!.session }));
-  testPort.clock.advance(Date.parse(new X509Certificate(client.cert).validTo) + 1000);
-  assert.equal(await testPort.connect(client, { session: first!.session }), undefined);
-  assert.match(
-    testPort.rejections.at(-1)!,
-    /certificate has expired .* current time \S+Z is after \S+Z$/,
-  );
+test("a session is resumed only on a port that verifies no certificates", async () => {
+  for (const maxVersion of ["TLSv1.2", "TLSv1.3"] as const) {
+    for (const trustedCaFile of ["", authority.certFile]) {
+      const testPort = await new TestPort({ trustedCaFile }).open();
+      await testPort.connect(client, { maxVersion });
+      const again = await testPort.connect(client, { maxVersion, session: testPort.lastSession });
+      assert.equal(again?.socket.isSessionReused(), trustedCaFile === "", maxVersion);
+    }
+  }
 });
 
 test("without a CA file, the system CAs are loaded in time slices", async (t) => {
@@ -246,8 +240,10 @@ test("a certificate that fails OpenSSL's key usage check is rejected", async () 
   }
   const reason = "certificate specifies an incompatible key usage";
   assert.deepEqual(
-    testPort.rejections.map((text) => text.replace(/.*x509: /, "")),
-    [`${reason} (a client certificate needs the key usage digitalSignature)`, reason, reason],
+    testPort.rejections.map((text) =>
+      text.replace(/.*x509: /, "").replace(/, the .*digitalSignature.*\)/, ", …)"),
+    ),
+    [`${reason} (where present, …)`, reason, reason],
   );
 });
 
@@ -288,22 +284,19 @@ test("a port that requires certificates accepts only the allowed names, and repo
 });
 
 test("a client's source address must match an IP address or DNS name in its certificate", async (t) => {
+  // Unlike 127.0.0.1, this address is not in the hosts file.
+  const SOURCE = "127.7.7.7";
   let ptrRecord = "";
   t.mock.method(dns, "reverse", async () => [ptrRecord]);
   t.mock.method(dns, "lookup", async (name: string) => [
-    { address: name === "here.example" ? "127.0.0.1" : "192.0.2.1", family: 4 },
+    { address: name === "here.example" ? SOURCE : "192.0.2.1", family: 4 },
   ]);
-  syncBuiltinESMExports();
-  t.after(() => {
-    t.mock.restoreAll();
-    syncBuiltinESMExports();
-  });
   const testPort = await new TestPort(
     { trustedCaFile: authority.certFile },
     /* verifiesSourceAddress */ true,
   ).open();
   for (const [host, reverseName, isAdmitted] of [
-    ["127.0.0.1", "", true],
+    [SOURCE, "", true],
     ["192.0.2.1", "", false],
     ["here.example", "other.example", true],
     ["there.example", "other.example", false],
@@ -312,7 +305,9 @@ test("a client's source address must match an IP address or DNS name in its cert
     ["*.pods.example", "evilpods.example", false],
   ] as const) {
     ptrRecord = reverseName;
-    const admitted = await testPort.connect(authority.issue("caller", { hosts: [host] }));
+    const admitted = await testPort.connect(authority.issue("caller", { hosts: [host] }), {
+      localAddress: SOURCE,
+    } as ConnectionOptions);
     assert.equal(admitted !== undefined, isAdmitted, `${host} from ${reverseName}`);
   }
 });
@@ -325,12 +320,58 @@ test("revoking an intermediate CA rejects its clients", async () => {
   // Write an empty CRL.
   top.revoke();
   const testPort = await new TestPort({ trustedCaFile: top.certFile, crlFile: top.crlFile }).open();
-  const first = await testPort.connect(chain);
-  assert.ok(first);
+  assert.ok(await testPort.connect(chain));
   top.revoke({ ...leaf, cert: middle.cert });
-  assert.equal(await testPort.connect(chain), undefined);
-  // A resumed session does not present the intermediate again.
-  assert.equal(await testPort.connect(chain, { session: first.session }), undefined);
+  const filler = top.issue("filler").cert;
+  // OpenSSL skips an expired namesake of the revoked CA, but Node links the chain through it.
+  const expired = new CertificateAuthority(root, "revoked-middle", top, /* days */ -1).cert;
+  for (const maxVersion of ["TLSv1.2", "TLSv1.3"] as const) {
+    for (const [padding, reason] of [
+      ["", /revoked$/],
+      [filler.repeat(100), /revoked$/],
+      [expired, /cannot be checked for revocation/],
+    ] as const) {
+      const padded = { ...leaf, cert: leaf.cert + padding + middle.cert };
+      // The second attempt has the ticket, if any, from the first.
+      for (let attempt = 0; attempt < 2; attempt++) {
+        const options = { maxVersion, session: testPort.lastSession };
+        assert.equal(await testPort.connect(padded, options), undefined);
+        assert.match(testPort.rejections.at(-1)!, reason);
+      }
+    }
+  }
+});
+
+test("a trusted CA is revoked only by its own issuer's list", async () => {
+  const top = new CertificateAuthority(root, "upper");
+  const middle = new CertificateAuthority(root, "listed-middle", top);
+  const leaf = middle.issue("leaf", { hosts: [] });
+  const trustedCaFile = join(root, "both.crt");
+  writeFileSync(trustedCaFile, middle.cert + top.cert);
+  // Many guides give an intermediate CA and its first certificate the same serial number.
+  for (const issuer of [middle, top]) {
+    issuer.revoke({ ...leaf, cert: middle.cert });
+    const testPort = await new TestPort({ trustedCaFile, crlFile: issuer.crlFile }).open();
+    assert.equal((await testPort.connect(leaf)) === undefined, issuer === top);
+  }
+});
+
+test("the certificates that a rejected client sends do not stay in memory", async () => {
+  const testPort = await new TestPort({ trustedCaFile: authority.certFile }).open();
+  const stranger = new CertificateAuthority(root, "stranger").issue("stranger");
+  const secureContext = createSecureContext({
+    ca: authority.cert,
+    key: stranger.key,
+    cert: stranger.cert.repeat(150),
+  });
+  const rssAfter = async (count: number): Promise<number> => {
+    for (let i = 0; i < count; i++) await testPort.connect(undefined, { secureContext });
+    return process.memoryUsage.rss();
+  };
+  const before = await rssAfter(10);
+  // `getPeerX509Certificate` leaks at least 30 MB here.
+  const grownBytes = (await rssAfter(50)) - before;
+  assert.ok(grownBytes < 15e6, `${grownBytes} bytes`);
 });
 
 test("an unusable revocation list is rejected at startup", () => {

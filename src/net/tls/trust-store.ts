@@ -15,7 +15,7 @@ import type { X509Certificate } from "node:crypto";
 import { minOf } from "../../base/lists.ts";
 import { nodeCrypto } from "../lazy-node.ts";
 import { PEM_CERTIFICATE_PATTERN } from "./certificate-checks.ts";
-import { isSignedBy } from "./chains.ts";
+import { isSignedBy, keyIdOf } from "./chains.ts";
 
 /**
  * A larger bundle is a list of public CAs, which would take too long to parse a second time.
@@ -107,8 +107,7 @@ function isSameCa(a: X509Certificate, b: X509Certificate): boolean {
 }
 
 function hasSameKey(a: X509Certificate, b: X509Certificate): boolean {
-  const der = ({ publicKey }: X509Certificate) => publicKey.export({ type: "spki", format: "der" });
-  return a === b || der(a).equals(der(b));
+  return a === b || keyIdOf(a) === keyIdOf(b);
 }
 
 function parse(pem: Buffer): X509Certificate[] {

@@ -2,12 +2,14 @@
 // `WatchedFiles` caches a value that is built from such files, and rebuilds it on access if a
 // file's inode, size or timestamps have changed.
 
+import type { X509Certificate } from "node:crypto";
 import { statSync } from "node:fs";
 import type { SecureContext } from "node:tls";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import { nodeTls } from "../lazy-node.ts";
 import { PEM_CERTIFICATE_PATTERN } from "./certificate-checks.ts";
+import { parseCertificates } from "./chains.ts";
 import { type ContextOptions, contextOptions } from "./context.ts";
 import type { TlsOptions } from "./options.ts";
 import type { TrustStore } from "./trust-store.ts";
@@ -98,6 +100,9 @@ export class ReloadingTlsContext {
   readonly #files: WatchedFiles<PartialContext>;
   #newest: PartialContext;
   #completeContext: SecureContext;
+  #trust: TrustStore | undefined;
+  /** The certificates in `#trust`, once `trustedCas` has parsed them. */
+  #cas: readonly X509Certificate[] | undefined;
   /** When an intermediate CA in the newest context expires, as a Unix time. */
   #staleAfterMs = Number.POSITIVE_INFINITY;
 
@@ -106,18 +111,17 @@ export class ReloadingTlsContext {
    * @throws Error if a file is missing, or does not contain a certificate or key
    */
   constructor(tls: TlsOptions, verifiesRemote: boolean, clock: Clock, log: Logger) {
-    const { certFile, keyFile, trustedCaFile = "", crlFile = "" } = tls;
+    const { certFile, keyFile, trustedCaFile = "" } = tls;
     this.#clock = clock;
-    let previous: TrustStore | undefined;
-    // A new revocation list creates a new context too, so that a revoked certificate cannot resume
-    // an earlier TLS session.
     this.#files = new WatchedFiles(
-      [certFile, keyFile, trustedCaFile, crlFile],
+      [certFile, keyFile, trustedCaFile],
       () => {
+        const previous = this.#trust;
         const options = contextOptions(tls, verifiesRemote, { nowMs: clock.wallMs(), previous });
         const partial = createPartialContext(tls, options);
-        previous = options.trust;
-        this.#staleAfterMs = previous?.staleAfterMs ?? Number.POSITIVE_INFINITY;
+        this.#trust = options.trust;
+        this.#cas = undefined;
+        this.#staleAfterMs = options.trust?.staleAfterMs ?? Number.POSITIVE_INFINITY;
         return partial;
       },
       (error) => {
@@ -144,6 +148,12 @@ export class ReloadingTlsContext {
       this.#addPendingCas(newest);
     }
     return this.#completeContext;
+  }
+
+  /** Returns the CAs of the newest context. @throws Error if one of them is malformed */
+  trustedCas(): readonly X509Certificate[] {
+    this.#cas ??= this.#trust === undefined ? [] : parseCertificates(this.#trust.pem);
+    return this.#cas;
   }
 
   #addPendingCas(partial: PartialContext): void {

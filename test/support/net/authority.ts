@@ -73,7 +73,7 @@ export class CertificateAuthority {
   /** Revokes the certificates and rewrites the CRL with all revocations so far. */
   revoke(...identities: readonly Identity[]): void {
     for (const { cert } of identities) this.#revoked.push(new X509Certificate(cert).serialNumber);
-    writeFileSync(this.crlFile, revocationList(this.#revoked));
+    writeFileSync(this.crlFile, revocationList(this.#revoked, new X509Certificate(this.cert)));
   }
 }
 
@@ -83,7 +83,7 @@ function validity(days: number, ageDays = 365): { notBeforeMs: number; notAfterM
 }
 
 /** Returns an unsigned DER CRL that revokes the given hexadecimal serial numbers. */
-export function revocationList(serials: readonly string[]): Buffer {
+export function revocationList(serials: readonly string[], ca?: X509Certificate): Buffer {
   const time = new x509.Time(new Date("2026-01-01"));
   const signature = new x509.AlgorithmIdentifier({ algorithm: "1.2.840.10045.4.3.2" });
   const tbsCertList = new x509.TBSCertList({
@@ -91,6 +91,7 @@ export function revocationList(serials: readonly string[]): Buffer {
     signature,
     thisUpdate: time,
   });
+  if (ca) tbsCertList.issuer = AsnConvert.parse(ca.raw, x509.Certificate).tbsCertificate.subject;
   if (serials.length > 0) {
     tbsCertList.revokedCertificates = serials.map((serial) => {
       const userCertificate = Uint8Array.from(Buffer.from(serial, "hex")).buffer;

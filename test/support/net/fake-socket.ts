@@ -77,7 +77,7 @@ export class FakeListener {
     this.listener = {
       endpoint: endpointsOf([url])[0],
       address: "door",
-      serve: (onSocket: (socket: Duplex) => void) => {
+      serve: (_log: unknown, onSocket: (socket: Duplex) => void) => {
         this.#onSocket = onSocket;
       },
       close() {},

@@ -4,9 +4,11 @@
 // without verification. It sends no client certificate and no request.
 
 import { X509Certificate } from "node:crypto";
-import { connect } from "node:tls";
+import type { TLSSocket } from "node:tls";
 import { parseEndpoint } from "../../../../client/rpc/dial.ts";
+import { connectSocket } from "../../../../net/connect.ts";
 import { PEM_CERTIFICATE_PATTERN } from "../../../../net/tls/certificate-checks.ts";
+import { peerChain } from "../../../../net/tls/chains.ts";
 import { readTlsFile } from "../../../../net/tls/read-tls-file.ts";
 
 const HANDSHAKE_TIMEOUT_MS = 2000;
@@ -113,15 +115,16 @@ function explainServerCertificate(
 function fetchCertificate(endpoint: string): Promise<X509Certificate | undefined> {
   const { address } = parseEndpoint(endpoint);
   if (address.kind !== "tcp" && address.kind !== "unix") return Promise.resolve(undefined);
+  const serverName = address.kind === "tcp" ? address.host : "";
   return new Promise((resolve) => {
-    const socket = connect({ ...address, rejectUnauthorized: false });
+    const socket = connectSocket(address, { tls: () => ({ serverName, verify: "skip" }) });
     const finish = (certificate: X509Certificate | undefined): void => {
       clearTimeout(timer);
       socket.destroy();
       resolve(certificate);
     };
     const timer = setTimeout(() => finish(undefined), HANDSHAKE_TIMEOUT_MS);
-    socket.once("secureConnect", () => finish(socket.getPeerX509Certificate()));
+    socket.once("secureConnect", () => finish(peerChain(socket as TLSSocket)[0]));
     socket.on("error", () => finish(undefined));
   });
 }

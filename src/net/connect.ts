@@ -1,0 +1,139 @@
+// Opens every outgoing connection of the server, the proxies and the client, with the behavior of
+// Go's dialer.
+//
+// Go reports each failure to connect as an error. Node throws some of them instead, from
+// `tls.connect`, from a DNS callback or from a certificate's getters, and an uncaught exception
+// stops the process. Since the other side chooses its URL and its certificate, this module is the
+// error boundary for dialing: an exception in any step becomes the socket's "error" event.
+// accept-step.ts does the same for incoming connections.
+
+import type { X509Certificate } from "node:crypto";
+import { isIP, type LookupFunction, type OnReadOpts, Socket } from "node:net";
+import type { SecureContext } from "node:tls";
+import { externalError } from "../base/assert.ts";
+import { nodeCrypto, nodeTls } from "./lazy-node.ts";
+import { lookupHostOrStale } from "./resolver.ts";
+
+/** Idle time before TCP keepalive probes detect a host that has vanished. etcd uses the same. */
+export const TCP_KEEPALIVE_DELAY_MS = 30_000;
+
+/**
+ * How long to wait for one address of a host before trying the next. Go lets the earlier attempt
+ * continue in parallel, but Node abandons it, so Node's default of 250 ms fails on high-latency
+ * links.
+ */
+const ADDRESS_ATTEMPT_MS = 1000;
+
+/**
+ * The events whose listeners set up a connection. Node emits "secureConnect" from within "secure".
+ * Events such as "data" are excluded, because their listeners change the member's state, which an
+ * exception could leave inconsistent.
+ */
+const SETUP_EVENTS: readonly (string | symbol)[] = ["lookup", "connect", "secure"];
+
+export type Target = { readonly host: string; readonly port: number } | { readonly path: string };
+
+export interface DialTls {
+  /** Default: Node's own CAs, and no client certificate. */
+  readonly secureContext?: SecureContext;
+  /** The name to send as SNI, on which load balancers route. An IP address is not sent. */
+  readonly serverName: string;
+  readonly alpnProtocols?: string[];
+  /**
+   * Returns why the server's certificate is rejected, or null. It is called once the chain has been
+   * verified, and before any application data is sent. "skip" accepts every certificate.
+   */
+  readonly verify: ((certificate: X509Certificate) => string | null) | "skip";
+}
+
+interface ConnectOptions {
+  /** Omit for a plaintext connection. This is a function because reading certificates can fail. */
+  readonly tls?: (() => DialTls) | undefined;
+  /** The source address of a TCP connection. By default, the kernel chooses it. */
+  readonly localAddress?: string | undefined;
+  readonly allowHalfOpen?: boolean;
+  readonly onread?: OnReadOpts;
+}
+
+/**
+ * Returns a socket that emits "connect" and, with TLS, "secureConnect". Every failure is reported
+ * later, as its "error" event. TLS sessions are never resumed, so each connection's certificate is
+ * verified in full.
+ * @throws InvariantError if a step breaks one of our own invariants
+ */
+export function connectSocket(target: Target, options: ConnectOptions = {}): Socket {
+  const { tls, localAddress, ...streamOptions } = options;
+  let socket: Socket | undefined;
+  const fail = (thrown: unknown): void => {
+    const error = externalError(thrown);
+    socket ??= new Socket();
+    socket.destroy(error);
+  };
+  try {
+    const route = "path" in target ? { path: target.path } : tcpOptions(target, localAddress, fail);
+    const all = { ...streamOptions, ...route };
+    socket = tls === undefined ? new Socket(all).connect(all) : connectTls(all, tls());
+    containSetupErrors(socket, fail);
+    // As in Go, Nagle's algorithm is off and keepalive is on. `tls.connect` ignores those options.
+    socket.setNoDelay(true).setKeepAlive(true, TCP_KEEPALIVE_DELAY_MS);
+  } catch (error) {
+    fail(error);
+  }
+  // An "error" event without a listener is thrown, even after the caller has dropped the socket.
+  return socket!.on("error", () => {});
+}
+
+function tcpOptions(
+  { host, port }: Extract<Target, { host: string }>,
+  localAddress: string | undefined,
+  fail: (error: unknown) => void,
+) {
+  const lookup: LookupFunction = (name, { all, family }, done) => {
+    const useAddresses = (addresses: readonly string[]): void => {
+      const found = addresses.map((address) => ({ address, family: isIP(address) }));
+      // When a local address is set, Node asks for a single remote address of the same IP family.
+      const first = found.find((candidate) => candidate.family === family) ?? found[0]!;
+      if (all === true) done(null, found);
+      else done(null, first.address, first.family);
+    };
+    lookupHostOrStale(name).then(useAddresses).catch(fail);
+  };
+  const options = { host, port, lookup, autoSelectFamilyAttemptTimeout: ADDRESS_ATTEMPT_MS };
+  if (localAddress === undefined) return options;
+  return { ...options, localAddress, family: isIP(localAddress) };
+}
+
+function connectTls(route: Target, tls: DialTls): Socket {
+  const { secureContext, alpnProtocols, verify } = tls;
+  const socket = nodeTls().connect({
+    ...route,
+    secureContext,
+    ALPNProtocols: alpnProtocols,
+    rejectUnauthorized: verify !== "skip",
+    checkServerIdentity: (_, { raw }) => {
+      const reason = verify === "skip" ? null : verify(new (nodeCrypto().X509Certificate)(raw));
+      return reason === null ? undefined : new Error(reason);
+    },
+  });
+  // RFC 6066 allows neither IP addresses nor a trailing dot.
+  const name = tls.serverName.replace(/\.$/, "");
+  if (name === "" || isIP(name) !== 0) return socket;
+  // With the `servername` option, `tls.connect` throws if the attempt has already failed, as it can
+  // on a Unix socket. That socket would then emit its error, and nobody could listen to it.
+  const named = socket as typeof socket & { setServername(name: string): void };
+  return socket.prependOnceListener("connect", () => named.setServername(name));
+}
+
+/** Passes the exceptions from all listeners of `SETUP_EVENTS`, including Node's own, to `fail`. */
+function containSetupErrors(socket: Socket, fail: (error: unknown) => void): void {
+  const emit: (event: string | symbol, ...args: unknown[]) => boolean = socket.emit;
+  socket.emit = (...args: Parameters<typeof emit>): boolean => {
+    try {
+      return emit.apply(socket, args);
+    } catch (error) {
+      if (!SETUP_EVENTS.includes(args[0])) throw error;
+      fail(error);
+      return true;
+    }
+  };
+}

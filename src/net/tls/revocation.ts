@@ -1,0 +1,227 @@
+// Checks a client's chain against a certificate revocation list (CRL; RFC 5280, 5.1). As in etcd,
+// the CRL's signature and expiry are ignored. etcd reads only DER; `openssl ca -gencrl` writes PEM,
+// so we accept that as well. In the structure below, braces are ASN.1 sequences, "?" follows an
+// optional field, and "tbs" is the signed part:
+//
+//   CertificateList = { tbs = { version?, algorithm, issuer, this update, next update?,
+//                               { { serial number, … } … }?, extensions? }, … }
+//
+// A corporate CRL can have 100,000 entries and is reloaded on the main thread, so the entries stay
+// encoded and each lookup is cached. @peculiar/x509 is not an option: it needs about 100 ms for
+// 1,000 entries and rejects a CRL with 10,000.
+
+import type { X509Certificate } from "node:crypto";
+import { signersOf } from "./chains.ts";
+import { verificationError } from "./tls-error-text.ts";
+
+/** Maximum number of cached lookups. */
+const MAX_CACHED_LOOKUPS = 10_000;
+
+const BEGIN = "-----BEGIN X509 CRL-----";
+const END = "-----END X509 CRL-----";
+
+const UNCHECKED_CHAIN = verificationError(
+  "x509: the chain cannot be checked for revocation, because it has an invalid or misleading " +
+    "intermediate certificate",
+);
+
+/**
+ * Returns why a chain from `peerChain` is rejected, or null. `cas` are the trusted CAs.
+ *
+ * Node links a chain by names alone, so a forged or expired namesake could take the place of the
+ * revoked CA that OpenSSL has verified. The chain must therefore lead to a trusted CA by itself.
+ */
+export function revocationError(
+  chain: readonly X509Certificate[],
+  list: RevocationList,
+  { cas, nowMs }: { readonly cas: readonly X509Certificate[]; readonly nowMs: number },
+): string | null {
+  for (const link of chain) {
+    // etcd checks only what the client has sent, and by serial number alone. The client may not
+    // have sent a trusted CA, so that counts as revoked only if the list is from its own issuer.
+    const isTrusted = link !== chain[0] && cas.some((ca) => ca.raw.equals(link.raw));
+    const serial = serialText(link.serialNumber);
+    if (list.has(serial) && (!isTrusted || list.isFromIssuerOf(link, serial))) {
+      return `transport: certificate serial ${serial} revoked`;
+    }
+  }
+  const isUsableCa = ({ ca, validFrom, validTo }: X509Certificate): boolean =>
+    ca && Date.parse(validFrom) <= nowMs && nowMs <= Date.parse(validTo);
+  const end = chain.findIndex((link, at) => at > 0 && !isUsableCa(link));
+  return signersOf(end < 0 ? chain : chain.slice(0, end), cas).length > 0 ? null : UNCHECKED_CHAIN;
+}
+
+/** One CertificateList, as DER. */
+interface Crl {
+  readonly issuer: Uint8Array;
+  readonly entries: Uint8Array;
+}
+
+export class RevocationList {
+  readonly #crls: readonly Crl[];
+  #cache = new Map<string, boolean>();
+
+  /** The file may contain several CRLs. @throws Error if it is malformed */
+  constructor(file: Uint8Array) {
+    const lists = decodePem(file) ?? file;
+    if (lists.length === 0) throw malformed();
+    const crls: Crl[] = [];
+    const element = new DerReader(lists);
+    while (element.next()) crls.push(parseCrl(element.sequence()));
+    this.#crls = crls;
+    // Scan all entries now, so that a corrupted CRL is detected at load time.
+    this.has("");
+  }
+
+  /** `serialNumber` is in hex. */
+  has(serialNumber: string): boolean {
+    const serial = serialText(serialNumber);
+    let isRevoked = this.#cache.get(serial);
+    if (isRevoked === undefined) {
+      isRevoked = this.#crls.some(({ entries }) => hasSerial(entries, serial));
+      if (this.#cache.size >= MAX_CACHED_LOOKUPS) this.#cache = new Map();
+      this.#cache.set(serial, isRevoked);
+    }
+    return isRevoked;
+  }
+
+  /** Reports whether it was the certificate's own issuer that revoked `serial`. */
+  isFromIssuerOf(certificate: X509Certificate, serial: string): boolean {
+    const wanted = issuerOf(certificate.raw);
+    return this.#crls.some(
+      ({ issuer, entries }) => Buffer.compare(issuer, wanted) === 0 && hasSerial(entries, serial),
+    );
+  }
+}
+
+function serialText(hex: string): string {
+  return hex.toLowerCase().replace(/^0+(?=.)/, "");
+}
+
+/** Returns the concatenated DER of the CRLs in a PEM file, or undefined if it has none. */
+function decodePem(file: Uint8Array): Buffer | undefined {
+  const text = Buffer.from(file.buffer, file.byteOffset, file.length);
+  const lists: Buffer[] = [];
+  for (let at = text.indexOf(BEGIN); at >= 0; at = text.indexOf(BEGIN, at + 1)) {
+    const end = text.indexOf(END, at);
+    if (end < 0) throw malformed();
+    lists.push(Buffer.from(text.toString("latin1", at + BEGIN.length, end), "base64"));
+  }
+  return lists.length === 0 ? undefined : Buffer.concat(lists);
+}
+
+/** Certificate = { tbs = { version?, serial number, algorithm, issuer, … }, … } */
+function issuerOf(certificate: Uint8Array): Uint8Array {
+  const part = new DerReader(firstSequenceIn(firstSequenceIn(certificate)));
+  part.next();
+  // Skip the optional version, the serial number and the algorithm.
+  if (part.tag !== Tag.Integer) part.next();
+  part.next();
+  part.next();
+  return part.sequence();
+}
+
+function firstSequenceIn(bytes: Uint8Array): Uint8Array {
+  const element = new DerReader(bytes);
+  element.next();
+  return element.sequence();
+}
+
+function parseCrl(list: Uint8Array): Crl {
+  const part = new DerReader(firstSequenceIn(list));
+  part.next();
+  // Skip the optional version.
+  if (part.tag === Tag.Integer) part.next();
+  // Skip the algorithm.
+  part.next();
+  const issuer = part.sequence();
+  // Skip the two times, "this update" and "next update".
+  let hasElement = part.next();
+  while (hasElement && (part.tag === Tag.UtcTime || part.tag === Tag.GeneralizedTime)) {
+    hasElement = part.next();
+  }
+  const hasEntries = hasElement && part.tag === Tag.Sequence;
+  return { issuer, entries: hasEntries ? part.sequence() : new Uint8Array(0) };
+}
+
+function hasSerial(entries: Uint8Array, hex: string): boolean {
+  const wanted = Buffer.from(hex.length % 2 === 0 ? hex : `0${hex}`, "hex");
+  const entry = new DerReader(entries);
+  const serial = new DerReader(entries);
+  while (entry.next()) {
+    if (entry.tag !== Tag.Sequence) throw malformed();
+    serial.enter(entry);
+    if (!serial.next() || serial.tag !== Tag.Integer) throw malformed();
+    // Skip the leading zero bytes, which `wanted` does not have.
+    let from = serial.start;
+    while (from < serial.end - 1 && entries[from] === 0) from++;
+    if (serial.end - from === wanted.length && matchesAt(entries, from, wanted)) return true;
+  }
+  return false;
+}
+
+function matchesAt(bytes: Uint8Array, from: number, wanted: Uint8Array): boolean {
+  for (let i = 0; i < wanted.length; i++) if (bytes[from + i] !== wanted[i]) return false;
+  return true;
+}
+
+// A minimal DER reader. Elements are tag-length-value triples and may be nested.
+
+const Tag = {
+  Integer: 0x02,
+  UtcTime: 0x17,
+  GeneralizedTime: 0x18,
+  Sequence: 0x30,
+} as const;
+
+/** A cursor over DER elements. The current element's content is [start, end). */
+class DerReader {
+  tag = 0;
+  start = 0;
+  end = 0;
+  readonly #bytes: Uint8Array;
+  #limit: number;
+
+  constructor(bytes: Uint8Array) {
+    this.#bytes = bytes;
+    this.#limit = bytes.length;
+  }
+
+  /** Positions the cursor before the first child of `outer`. */
+  enter(outer: DerReader): void {
+    this.#limit = outer.end;
+    this.end = outer.start;
+  }
+
+  /** Moves to the next element. Returns false if there is none. @throws Error */
+  next(): boolean {
+    const bytes = this.#bytes;
+    let at = this.end;
+    if (at >= this.#limit) return false;
+    this.tag = bytes[at]!;
+    // A first byte below 0x80 is the length itself, and 0x80 + n means that n length bytes follow.
+    // DER forbids 0x80 (indefinite length), so that value also stands in for a missing byte.
+    let length = bytes[at + 1] ?? 0x80;
+    at += 2;
+    if (length === 0x80 || length > 0x84) throw malformed();
+    if (length > 0x80) {
+      const count = length - 0x80;
+      length = 0;
+      for (let i = 0; i < count; i++) length = length * 256 + (bytes[at++] ?? 0);
+    }
+    if (at + length > this.#limit) throw malformed();
+    this.start = at;
+    this.end = at + length;
+    return true;
+  }
+
+  /** Returns the content. @throws Error if it is not a sequence */
+  sequence(): Uint8Array {
+    if (this.tag !== Tag.Sequence) throw malformed();
+    return this.#bytes.subarray(this.start, this.end);
+  }
+}
+
+function malformed(): Error {
+  return new Error("x509: malformed crl");
+}
