@@ -17,7 +17,7 @@ const LINTERS = new Map([
     "types",
     `oxlint --type-aware --config tools/lint/oxlint.json --ignore-pattern '*.test.ts' ${SOURCES}`,
   ],
-  ["tasks", "node tools/lint/tasks.js"],
+  ["typed", "node tools/lint/typed.js"],
   ["unused", "knip"],
   ["self-test", "node --import ./tools/register.js tools/lint/self-test.ts"],
 ]);

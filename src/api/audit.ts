@@ -13,6 +13,7 @@
 // Methods are wrapped only if auditing is enabled, so a disabled audit log costs nothing.
 
 import { assert } from "../base/assert.ts";
+import { KeyedMap } from "../base/keyed-map.ts";
 import { isoTime } from "../io/system-clock.ts";
 import type { Authentication } from "../server/auth/authentication.ts";
 import { METHODS, Paths } from "../wire/generated/services.ts";
@@ -195,7 +196,7 @@ const succeeded: CallResult = { error: null, isUnanswered: false };
  * No per-watcher state is needed, because "stream" and "watch_id" correlate the lines.
  */
 export function withAudit(methods: MethodTable, audit: Audit, auth: Authentication): MethodTable {
-  return new Map(
+  return new KeyedMap(
     [...methods].map(([path, method]) => {
       assert(METHODS.has(path), "method has no descriptor", path);
       // Health checks are not logged: they touch no data, and Quorate's client library sends three

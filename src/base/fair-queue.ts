@@ -5,8 +5,10 @@
 // are the most likely to have timed out. To shed load, `evictOldest` drops an item from the longest
 // queue.
 
+import { KeyedMap } from "./keyed-map.ts";
+
 export class FairQueue<Item> {
-  readonly #queues = new Map<string, Set<Item>>();
+  readonly #queues = new KeyedMap<string, Set<Item>>();
   #size = 0;
 
   get size(): number {

@@ -2,6 +2,8 @@
 // registers them by name. They are plain fields and typed arrays, so recording an event costs one
 // addition and no label lookup.
 
+import { KeyedMap } from "./keyed-map.ts";
+
 export class Counter {
   value = 0;
   add(amount = 1): void {
@@ -69,7 +71,7 @@ export class Family<Metric> {
   readonly labels: readonly string[];
   readonly #make: () => Metric;
   readonly #maxSeries: number;
-  readonly #children = new Map<string, { values: readonly string[]; metric: Metric }>();
+  readonly #children = new KeyedMap<string, { values: readonly string[]; metric: Metric }>();
 
   constructor(labels: readonly string[], make: () => Metric, maxSeries: number = MAX_SERIES) {
     this.labels = labels;

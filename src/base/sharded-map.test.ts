@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { ShardedMap } from "./sharded-map.ts";
+import { BY_INDEX, byChosenId, ShardedMap } from "./sharded-map.ts";
 
 test("a large map behaves like a Map, and its shards stay small", () => {
   const count = 100_000;
-  const map = new ShardedMap<bigint, number>();
+  const map = new ShardedMap<bigint, number>(byChosenId({ low: 1, high: 2 }));
   for (let i = 0; i < count; i++) map.set(BigInt(i) << 8n, i);
   map.set(0n, -1);
   assert.equal(map.size, count);
@@ -21,7 +21,7 @@ test("a large map behaves like a Map, and its shards stay small", () => {
 
 test("sequential keys fill the shards unevenly, so that rehashes are staggered", () => {
   const count = 100_000;
-  const map = new ShardedMap<number, true>();
+  const map = new ShardedMap<number, true>(BY_INDEX);
   for (let key = 0; key < count; key++) map.set(key, true);
   const average = count / 64;
   assert.ok(map.maxShardSize > 1.3 * average, `${map.maxShardSize}`);
@@ -29,7 +29,7 @@ test("sequential keys fill the shards unevenly, so that rehashes are staggered",
 });
 
 test("a small map iterates in insertion order and skips keys deleted during iteration", () => {
-  const map = new ShardedMap<number, string>();
+  const map = new ShardedMap<number, string>(BY_INDEX);
   for (const key of [3, 1, 2]) map.set(key, `${key}`);
   assert.deepEqual([...map.values()], ["3", "1", "2"]);
   const keys = map.keys();

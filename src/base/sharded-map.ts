@@ -3,6 +3,8 @@
 // `SHARD_COUNT` shards above `SPLIT_THRESHOLD` entries. Keys are deliberately distributed unevenly,
 // with twice as many in the last shard as in the first, so that shards rehash at different times.
 
+import { type HashKey, keyedHash } from "./keyed-hash.ts";
+import { KeyedMap } from "./keyed-map.ts";
 import { maxOf } from "./lists.ts";
 
 const SPLIT_THRESHOLD = 8192;
@@ -19,9 +21,42 @@ const SHARD_BY_PREFIX: Uint8Array = Uint8Array.from({ length: 1 << PREFIX_BITS }
 /** 2^32 divided by the golden ratio, the multiplier for Fibonacci hashing. */
 const GOLDEN = 0x9e3779b1;
 
-export class ShardedMap<Key extends number | bigint, Value> {
+/** How a `ShardedMap` distributes and stores its keys. */
+export interface Sharding<Key> {
+  /** Returns 32 bits, of which the highest select the shard. */
+  hash(key: Key): number;
+  newShard<Value>(): Map<Key, Value>;
+}
+
+/** For small integers that the member assigns itself. */
+export const BY_INDEX: Sharding<number> = {
+  hash: (index) => Math.imul(index, GOLDEN),
+  newShard: <Value>() => new Map<number, Value>(),
+};
+
+const idWords = new BigInt64Array(1);
+const idBytes = new Uint8Array(idWords.buffer);
+
+/** For 64-bit IDs that a client may choose. `hashKey` must be secret. */
+export function byChosenId(hashKey: HashKey): Sharding<bigint> {
+  return {
+    hash(id) {
+      idWords[0] = id;
+      return keyedHash(hashKey, idBytes, 0, idBytes.length);
+    },
+    newShard: () => new KeyedMap(),
+  };
+}
+
+export class ShardedMap<Key, Value> {
   size = 0;
-  #shards: Map<Key, Value>[] = [new Map()];
+  readonly #sharding: Sharding<Key>;
+  #shards: Map<Key, Value>[];
+
+  constructor(sharding: Sharding<Key>) {
+    this.#sharding = sharding;
+    this.#shards = [sharding.newShard()];
+  }
 
   /** The size of the largest shard, for tests. */
   get maxShardSize(): number {
@@ -51,7 +86,7 @@ export class ShardedMap<Key extends number | bigint, Value> {
   }
 
   clear(): void {
-    this.#shards = [new Map()];
+    this.#shards = [this.#sharding.newShard()];
     this.size = 0;
   }
 
@@ -73,14 +108,11 @@ export class ShardedMap<Key extends number | bigint, Value> {
   #shardOf(key: Key): Map<Key, Value> {
     const shards = this.#shards;
     if (shards.length === 1) return shards[0]!;
-    const low = typeof key === "bigint" ? Number(BigInt.asUintN(32, key)) : key;
-    // Mix the upper 16 bits into the lower 16, because client-chosen IDs often end in zero bits.
-    const hash = Math.imul(low ^ (low >>> 16), GOLDEN);
-    return shards[SHARD_BY_PREFIX[hash >>> (32 - PREFIX_BITS)]!]!;
+    return shards[SHARD_BY_PREFIX[this.#sharding.hash(key) >>> (32 - PREFIX_BITS)]!]!;
   }
 
   #split(all: Map<Key, Value>): void {
-    this.#shards = Array.from({ length: SHARD_COUNT }, () => new Map());
+    this.#shards = Array.from({ length: SHARD_COUNT }, () => this.#sharding.newShard());
     for (const [key, value] of all) this.#shardOf(key).set(key, value);
   }
 }

@@ -5,6 +5,8 @@
 // embedded server. So the bundles contain a line table (tools/bundle/line-table.ts): a source map
 // reduced to lines, in which every row can be decoded on its own.
 
+import { KeyedMap } from "./keyed-map.ts";
+
 interface LineTable {
   /** Source paths, relative to the repository. */
   readonly files: readonly string[];
@@ -26,7 +28,7 @@ export const LINE_TABLES: unique symbol = Symbol.for("quorate.lineTables");
 
 type Registry = { [LINE_TABLES]?: Record<string, () => LineTable> };
 
-const loadedTables = new Map<string, { files: readonly string[]; rows: readonly string[] }>();
+const loadedTables = new KeyedMap<string, { files: readonly string[]; rows: readonly string[] }>();
 
 /** Replaces each `DIR/NAME.cjs:LINE:COLUMN` of our bundles in a stack trace with `FILE.ts:LINE`. */
 export function mapStackTrace(stack: string): string {

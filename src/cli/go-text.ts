@@ -2,8 +2,8 @@
 // packages do. These formats appear in etcd's flags, error messages and output, which must stay
 // byte-compatible.
 
+import { bytesOf, utf8SequenceLength } from "../base/byte-text.ts";
 import { codeOfEscapeLetter, namedEscape } from "../base/go-strings.ts";
-import { bytesOf, utf8SequenceLength } from "./byte-text.ts";
 
 /** Thrown by the parsers below. `message` matches the corresponding Go error. */
 export class ParseError extends Error {

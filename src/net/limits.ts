@@ -85,6 +85,13 @@ export const MAX_HEADER_BLOCK_BYTES: number = 32 * 1024;
  */
 export const MAX_CONTINUATION_FRAMES = 16;
 /**
+ * An HTTP header with a longer name is ignored. Names become property keys, and V8 hashes those by
+ * their length from 16,384 characters on, so a client could make them collide.
+ * @atLeast 64 The names that we read must fit.
+ */
+export const MAX_HEADER_NAME_LENGTH = 1024;
+
+/**
  * SETTINGS_MAX_HEADER_LIST_SIZE, the decoded size. The auth token is the only large field.
  * @atLeast 1024 An ordinary request must fit.
  */

@@ -2,6 +2,7 @@
 
 import type { SrvRecord } from "node:dns";
 import { isIP, isIPv6 } from "node:net";
+import { KeyedMap } from "../base/keyed-map.ts";
 import { readOrEmpty } from "../io/read-or-empty.ts";
 
 // Loaded on first use, because most processes only see IP addresses.
@@ -10,12 +11,12 @@ const nodeDns = () => process.getBuiltinModule("node:dns");
 /** Go caps the `ndots` option at this value, as glibc does. */
 const MAX_NDOTS = 15;
 
-const pendingLookups = new Map<string, Promise<readonly string[]>>();
+const pendingLookups = new KeyedMap<string, Promise<readonly string[]>>();
 
 /** How long `lookupHostOrStale` waits. It leaves time to connect within a probe's one second. */
 const STALE_AFTER_MS = 250;
 /** The last result for each host that has been dialed, unless its last lookup failed. */
-const lastAddresses = new Map<string, readonly string[]>();
+const lastAddresses = new KeyedMap<string, readonly string[]>();
 
 /**
  * Returns all addresses of a host in canonical form, in the system's order of preference.

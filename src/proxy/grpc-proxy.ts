@@ -12,6 +12,7 @@ import { failWith, sendBytes } from "../api/common/send.ts";
 import { counters, gauges, type Metric, renderMetrics } from "../api/http/exposition.ts";
 import { json, notFound, plainText } from "../api/http/health-checks.ts";
 import { ObservedStreamCall } from "../api/observed-calls.ts";
+import { KeyedMap } from "../base/keyed-map.ts";
 import { latin1 } from "../base/latin1.ts";
 import type { Logger } from "../base/log.ts";
 import { Gauge } from "../base/metrics.ts";
@@ -124,7 +125,10 @@ export class GrpcProxy {
   readonly #keepAlives: KeepAliveCoalescer;
   readonly #registration: Registration | undefined;
   readonly #leasing: Leasing | undefined;
-  readonly #cache = new Map<string, { readonly response: Uint8Array; readonly atMs: number }>();
+  readonly #cache = new KeyedMap<
+    string,
+    { readonly response: Uint8Array; readonly atMs: number }
+  >();
   readonly #cacheHits = new Gauge();
   readonly #cacheMisses = new Gauge();
   /** The highest revision returned to any client. */
@@ -164,7 +168,7 @@ export class GrpcProxy {
 
   /** Starts serving. `metricsUrl` is an extra metrics listener, or "". @throws Error (rejects) */
   async serve(address: string, metricsUrl: string): Promise<void> {
-    const methods: MethodTable = new Map(
+    const methods: MethodTable = new KeyedMap(
       [...METHODS.values()].map((item) => [item.path, this.#proxyMethod(item)]),
     );
     const grpcMetrics = new GrpcMetrics(methods);
@@ -190,7 +194,7 @@ export class GrpcProxy {
     // As in etcd, the metrics port does not serve profiles, because it is often exposed without
     // TLS.
     await listen(`${scheme}://${address}`, methods, pprof);
-    if (metricsUrl !== "") await listen(metricsUrl, new Map());
+    if (metricsUrl !== "") await listen(metricsUrl, new KeyedMap());
     void this.#registration?.run();
     void this.#leasing?.run();
     this.#timers.push(setInterval(() => this.#abortCanceledCalls(), SWEEP_INTERVAL_MS));

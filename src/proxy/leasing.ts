@@ -11,6 +11,7 @@
 // the proxy is partitioned, its lease expires and its leasing keys are deleted. The proxy stops
 // serving from the cache before the lease can expire.
 
+import { KeyedMap } from "../base/keyed-map.ts";
 import { latin1 } from "../base/latin1.ts";
 import { maxOf } from "../base/lists.ts";
 import type { Logger } from "../base/log.ts";
@@ -69,7 +70,7 @@ interface CacheEntry {
 /** The keys that were revoked within the last `REVOKE_BACKOFF_MS`. */
 export class RecentRevocations {
   /** Oldest first. */
-  readonly #revokedAtMs = new Map<string, number>();
+  readonly #revokedAtMs = new KeyedMap<string, number>();
 
   get size(): number {
     return this.#revokedAtMs.size;
@@ -98,7 +99,7 @@ export class Leasing {
   readonly #prefix: string;
   #session: Session | undefined;
   /** Indexed by `name`, which in this file always means a key as a Latin-1 string. */
-  readonly #cache = new Map<string, CacheEntry>();
+  readonly #cache = new KeyedMap<string, CacheEntry>();
   /** When each key's leasing key was last revoked. */
   readonly #recentRevocations = new RecentRevocations();
   readonly #inflightWrites = new Set<readonly WriteRange[]>();

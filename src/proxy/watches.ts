@@ -12,6 +12,7 @@
 //
 // If a member fails, the client library's `Watcher` resumes on another member.
 
+import { KeyedMap } from "../base/keyed-map.ts";
 import { latin1 } from "../base/latin1.ts";
 import { Counter, Gauge } from "../base/metrics.ts";
 import type { CallEngine, CallOptions } from "../client/rpc/call-engine.ts";
@@ -60,7 +61,7 @@ export class WatchCoalescer {
   /** Strips the namespace prefix from events. */
   readonly translate: (response: WatchResponse) => void;
   /** The shared upstream watches that other watchers can merge into, by request and token. */
-  readonly #coalesced = new Map<string, UpstreamWatch>();
+  readonly #coalesced = new KeyedMap<string, UpstreamWatch>();
 
   constructor(upstream: CallEngine, translate: (response: WatchResponse) => void) {
     this.upstream = upstream;
@@ -339,7 +340,7 @@ class ClientStream implements StreamHandler {
   readonly options: CallOptions;
   readonly #coalescer: WatchCoalescer;
   readonly #translateRequest: (bytes: Uint8Array) => Uint8Array;
-  readonly #watchers = new Map<bigint, ClientWatcher>();
+  readonly #watchers = new KeyedMap<bigint, ClientWatcher>();
   #nextId = 0n;
   /** Resolves when all requests received so far have been handled. */
   #lastRequest: Promise<void> = Promise.resolve();

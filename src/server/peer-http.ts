@@ -1,6 +1,7 @@
 // Helpers for HTTP requests between members: sending them, and formatting responses as etcd does.
 // Quorate's own methods are built on these, in peer-rpc.ts.
 
+import { byteText } from "../base/byte-text.ts";
 import { printable } from "../base/printable.ts";
 import type { Network, PeerRequest, PeerResponse } from "../io/io.ts";
 import { PeerError } from "../io/peer-error.ts";
@@ -77,11 +78,10 @@ export function methodNotAllowed(allow: string): PeerResponse {
 // The JSON list of members that peers exchange in GET /members and in the response to a promotion.
 
 const encoder = new TextEncoder();
-const decoder = new TextDecoder();
 
 /** Encodes the members, followed by a newline as Go's encoder writes it. */
 export function encodePeerMembers(members: readonly MemberRecord[]): Uint8Array {
-  const list = members.map((member) => decoder.decode(encodeMember(member))).join(",");
+  const list = members.map((member) => byteText(encodeMember(member))).join(",");
   return encoder.encode(`[${list}]\n`);
 }
 

@@ -1,6 +1,7 @@
 // The replicated alarm store. While NOSPACE is active, the cluster rejects requests that need
 // space. While CORRUPT is active, it rejects all KV requests and lease grants and revocations.
 
+import { KeyedMap } from "../base/keyed-map.ts";
 import { Bucket } from "../storage/schema.ts";
 import {
   type AlarmMember,
@@ -15,9 +16,9 @@ const NO_VALUE = new Uint8Array(0);
 export class Alarms {
   readonly #records: RecordStore;
   /** Alarms by member and type. Clients can also raise alarms for members that do not exist. */
-  readonly #active = new Map<string, AlarmMember>();
+  readonly #active = new KeyedMap<string, AlarmMember>();
   /** Counts by type, so that the check for every applied entry is O(1). */
-  readonly #counts = new Map<number, number>();
+  readonly #counts = new KeyedMap<number, number>();
 
   constructor(records: RecordStore) {
     this.#records = records;

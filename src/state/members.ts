@@ -5,7 +5,9 @@
 
 import { isUtf8 } from "node:buffer";
 import { InvariantError } from "../base/assert.ts";
+import { byteText } from "../base/byte-text.ts";
 import { goJson } from "../base/go-strings.ts";
+import { KeyedMap, KeyedSet } from "../base/keyed-map.ts";
 import { Bucket, ClusterKey, MEMBER_REMOVED } from "../storage/schema.ts";
 import { Errors } from "../wire/errors.ts";
 import { type ConfChange, ConfChangeType } from "../wire/generated/messages/raft.ts";
@@ -21,7 +23,6 @@ const MalformedChange = new RpcError(Code.Unknown, "membership: malformed config
 type MemberStore = Pick<RecordStore, "get" | "put" | "delete" | "forEach">;
 
 const encoder = new TextEncoder();
-const textDecoder = new TextDecoder();
 
 /**
  * The context of a removal that auto-join has proposed, which is called an eviction. etcd ignores
@@ -71,10 +72,10 @@ export class Members {
   readonly #records: MemberStore;
   readonly #maxLearners: number;
   readonly #serverVersion: string;
-  readonly #members = new Map<bigint, MemberRecord>();
-  readonly #removed = new Set<bigint>();
+  readonly #members = new KeyedMap<bigint, MemberRecord>();
+  readonly #removed = new KeyedSet<bigint>();
   /** The peer URLs of the removed IDs for which `isEvicted` is true. */
-  readonly #evicted = new Map<bigint, string>();
+  readonly #evicted = new KeyedMap<bigint, string>();
 
   constructor(
     records: MemberStore,
@@ -91,13 +92,13 @@ export class Members {
       this.#members.set(member.id, member);
     });
     this.#records.forEach(Bucket.membersRemoved, (key, value) => {
-      const id = BigInt(`0x${textDecoder.decode(key)}`);
-      const text = textDecoder.decode(value);
+      const id = BigInt(`0x${byteText(key)}`);
+      const text = byteText(value);
       this.#removed.add(id);
       if (text.startsWith(EVICTED_PREFIX)) this.#evicted.set(id, text.slice(EVICTED_PREFIX.length));
     });
     const version = this.#records.get(Bucket.cluster, ClusterKey.clusterVersion);
-    if (version !== undefined) this.#checkAndSetVersion(textDecoder.decode(version));
+    if (version !== undefined) this.#checkAndSetVersion(byteText(version));
     const downgrade = this.#records.get(Bucket.cluster, ClusterKey.downgrade);
     if (downgrade !== undefined) this.downgrade = decodeDowngrade(downgrade);
   }
@@ -321,7 +322,7 @@ export class Members {
   }
 
   #isUrlUsed(urls: readonly string[], excludedId: bigint): boolean {
-    const wanted = new Set(urls);
+    const wanted = new KeyedSet(urls);
     for (const member of this.#members.values()) {
       if (member.id === excludedId) continue;
       if (member.peerUrls.some((url) => wanted.has(url))) return true;
@@ -371,7 +372,7 @@ function encodeDowngrade({ enabled, targetVersion }: DowngradeInfo): Uint8Array 
 }
 
 function decodeDowngrade(bytes: Uint8Array): DowngradeInfo {
-  const parsed = JSON.parse(textDecoder.decode(bytes)) as {
+  const parsed = JSON.parse(byteText(bytes)) as {
     readonly "target-version"?: string;
     readonly enabled?: boolean;
   };
@@ -419,13 +420,13 @@ export function decodeMember(bytes: Uint8Array): MemberChange {
 /** Parses JSON, returning each "id" as a string. @throws SyntaxError if the bytes are not JSON */
 export function parseWithIds(bytes: Uint8Array): unknown {
   if (!isUtf8(bytes)) throw new SyntaxError("invalid UTF-8");
-  return JSON.parse(textDecoder.decode(bytes).replace(ID_NUMBER, '"$1"$2"$3"'));
+  return JSON.parse(byteText(bytes).replace(ID_NUMBER, '"$1"$2"$3"'));
 }
 
 /** Decodes a result of `parseWithIds`. @throws SyntaxError if it is not a member */
 export function decodeMemberValue(parsed: unknown): MemberChange {
   if (typeof parsed !== "object" || parsed === null) throw new SyntaxError("not an object");
-  const fields = new Map<string, unknown>();
+  const fields = new KeyedMap<string, unknown>();
   for (const [key, value] of Object.entries(parsed)) fields.set(key.toLowerCase(), value);
   return {
     id: BigInt(stringOf(fields.get("id") ?? "0")),

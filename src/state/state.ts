@@ -11,6 +11,7 @@
 //   └── authStore    users, roles, permissions        (buckets auth, authUsers, authRoles)
 
 import { assert } from "../base/assert.ts";
+import { byteText } from "../base/byte-text.ts";
 import type { CorruptionError } from "../base/corruption-error.ts";
 import { crc32c } from "../base/crc32c.ts";
 import { Job, type Steps } from "../base/job.ts";
@@ -118,7 +119,7 @@ export class State {
     this.#options = options;
     this.records = records;
     this.isAwaited = options.isAwaited;
-    this.leases = new Leases(records, options.minLeaseTtl);
+    this.leases = new Leases(records, options.minLeaseTtl, options.hashKey);
     this.mvcc = newMvcc(options, records, this.leases);
     this.compaction = new Compaction(this.mvcc, this.hashes, options.compactionBatchLimit);
     this.members = new Members(records, options);
@@ -167,7 +168,7 @@ export class State {
     const { log, minLeaseTtl } = this.#options;
     // The loader fills `leases` and `authStore` from the snapshot's `records`. Their constructors
     // get `this.records`, because that is the store in use after `replace`.
-    const leases = new Leases(this.records, minLeaseTtl);
+    const leases = new Leases(this.records, minLeaseTtl, this.#options.hashKey);
     const authStore = new AuthStore(this.records, log);
     return new KeySpaceLoader(newMvcc(this.#options, records, leases), leases, authStore, log);
   }
@@ -261,7 +262,7 @@ export class State {
   /** The database's storage version, such as "3.7.0". Undefined for databases older than 3.6. */
   get storageVersion(): string | undefined {
     const version = this.records.get(Bucket.meta, MetaKey.storageVersion);
-    return version === undefined ? undefined : new TextDecoder().decode(version);
+    return version === undefined ? undefined : byteText(version);
   }
 
   setStorageVersion(version: string): void {

@@ -4,6 +4,7 @@
 // `sub`). Each layer's revisions are higher than the previous layer's, so a record is in exactly
 // one layer. In all other buckets, the newest layer that has the key wins.
 
+import { KeyedMap } from "../base/keyed-map.ts";
 import { latin1, latin1Bytes } from "../base/latin1.ts";
 import type { Batch, Change } from "./batch.ts";
 import type { VisitEntry } from "./bolt/bucket.ts";
@@ -130,7 +131,7 @@ export function forEachEntry(
   visit: EntryVisitor,
   after: Uint8Array = NO_KEY,
 ): void {
-  const changes = new Map<string, Change>();
+  const changes = new KeyedMap<string, Change>();
   for (const batch of batches) {
     for (const [key, change] of batch.buckets.get(bucket) ?? []) changes.set(key, change);
   }

@@ -1,6 +1,6 @@
 // Runs etcdctl commands in-process, with an in-memory console and scripted server responses.
 
-import { bytesOf, byteText } from "../../src/cli/byte-text.ts";
+import { bytesOf, byteText } from "../../src/base/byte-text.ts";
 import { type ClientOptions, dial } from "../../src/client/rpc/dial.ts";
 import { type Console, type OutputChunk, toBytes, toWrites } from "../../src/cmd/common/console.ts";
 import { commandTree } from "../../src/cmd/etcdctl/root.ts";

@@ -74,6 +74,7 @@ const BIOME_CASES: readonly BiomeCase[] = [
   ["src/base/*.ts", "export default 1;", "noDefaultExport"],
   ["src/base/*.ts", 'export * from "./b.ts";', "noBarrelFile"],
   ["src/base/*.ts", 'export { a } from "./b.ts";', "noBarrelFile"],
+  ["src/state/*.ts", "new TextDecoder();", "noRestrictedGlobals"],
   ["src/net/*.ts", "new WeakRef(x);", "noRestrictedGlobals"],
   ["src/base/*.ts", "f(a as any);", "noExplicitAny"],
   ["src/base/*camelCase.ts", "f();", "useFilenamingConvention"],
@@ -183,7 +184,7 @@ test("dependency-cruiser rules", (t) => {
   assert.deepEqual(found.sort(), expected.sort());
 });
 
-test("a task that never runs, and a wait in a finally block, are rejected", (t) => {
+test("a task that never runs, a wait in a finally block and a floodable table are rejected", (t) => {
   const lines = [
     "interface Wait { start(): void }",
     "function* step(): Generator<Wait, void, unknown> {}",
@@ -197,12 +198,19 @@ test("a task that never runs, and a wait in a finally block, are rejected", (t) 
     "    yield* step(); // rejected",
     "  }",
     "}",
+    'export const CONSTANT = new Set<string>(["a"]);',
+    "export const byId = new Map<bigint, number>(); // rejected",
+    "export const inferred: Map<string, number> = new Map(); // rejected",
+    "export const unique = (names: string[]) => new Set(names); // rejected",
+    "export const byIndex: Map<number, string> = new Map();",
+    'export const byKind = new Map<"a" | "b", string>();',
+    "export const objects = new Set<Wait>();",
   ];
   const cwd = createProject(t, {
     "tsconfig.json": JSON.stringify({ compilerOptions: { types: [], lib: ["es2023"] } }),
     "src/server/a.ts": lines.join("\n"),
   });
-  const script = join(ROOT, "tools/lint/tasks.js");
+  const script = join(ROOT, "tools/lint/typed.js");
   const { stdout, status } = spawnSync(process.execPath, [script], { cwd, encoding: "utf8" });
   const rejected = lines.flatMap((line, at) => (line.endsWith("rejected") ? [`${at + 1}`] : []));
   assert.deepEqual([stdout.match(/(?<=a\.ts:)\d+/g), status], [rejected, 1]);

@@ -5,6 +5,7 @@
 //                    └─► read-only: serve locally
 
 import { IntervalTree } from "../../base/interval-tree.ts";
+import { KeyedSet } from "../../base/keyed-map.ts";
 import { latin1 } from "../../base/latin1.ts";
 import type { Waiter } from "../../server/replication/proposals.ts";
 import { putCostForLengths, txnCostBytes } from "../../state/accounting/quota.ts";
@@ -239,7 +240,7 @@ interface Changes {
  * put.
  */
 function collectChanges(ops: readonly RequestOp[]): Changes | null {
-  const puts = new Set<string>();
+  const puts = new KeyedSet<string>();
   const deletions: Deletion[] = [];
   const deletedRanges = new IntervalTree<null>();
   const isChanged = (key: string): boolean => puts.has(key) || deletedRanges.has(key);

@@ -3,6 +3,7 @@
 // named `quorate_*` are extensions.
 
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import { Counter, type Family, Gauge } from "../../base/metrics.ts";
 import type { JobQueue } from "../../io/job-queue.ts";
 import type { Archiver } from "../../server/backup/archiver.ts";
@@ -861,7 +862,7 @@ function* writerSamples({ usage }: Member, includeNames: boolean): Iterable<Samp
 function monotonicRemainder(
   read: (includeNames: boolean) => Iterable<Sample>,
 ): (includeNames: boolean) => Iterable<Sample> {
-  let previous = new Map<string, number>();
+  let previous = new KeyedMap<string, number>();
   let previousTotal = 0;
   let remainder = 0;
   return (includeNames) => {
@@ -869,7 +870,9 @@ function monotonicRemainder(
     const listed = [...read(includeNames)];
     const total = listed.reduce((sum, { value }) => sum + value, 0);
     const { labels } = listed.pop()!;
-    const current = new Map(listed.map((sample) => [JSON.stringify(sample.labels), sample.value]));
+    const current = new KeyedMap(
+      listed.map((sample) => [JSON.stringify(sample.labels), sample.value]),
+    );
     let increase = total - previousTotal;
     for (const [name, value] of current) increase -= Math.max(0, value - (previous.get(name) ?? 0));
     remainder += Math.max(0, increase);

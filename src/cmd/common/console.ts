@@ -2,7 +2,7 @@
 // descriptors directly because loading Node's stream classes would slow down startup.
 
 import { write, writeSync } from "node:fs";
-import { bytesOf, byteText } from "../../cli/byte-text.ts";
+import { bytesOf, byteText } from "../../base/byte-text.ts";
 
 /**
  * A chunk of command output. Control characters in strings are escaped, because strings may include

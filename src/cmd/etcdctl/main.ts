@@ -1,7 +1,7 @@
 // The `etcdctl` binary.
 
-import { recoverNonUtf8Arguments } from "../../cli/byte-text.ts";
 import { commandName } from "../../cli/command.ts";
+import { recoverNonUtf8Arguments } from "../../cli/raw-arguments.ts";
 import { redactSecrets } from "../../cli/redact.ts";
 import type { CallEngine } from "../../client/rpc/call-engine.ts";
 import type { ClientOptions } from "../../client/rpc/dial.ts";

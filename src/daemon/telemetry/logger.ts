@@ -4,6 +4,7 @@
 
 import { closeSync, constants, existsSync, fstatSync, openSync, write, writeSync } from "node:fs";
 import { fileErrorText } from "../../base/file-error.ts";
+import { KeyedMap, KeyedSet } from "../../base/keyed-map.ts";
 import type { Fields, Level, Logger } from "../../base/log.ts";
 import { mapStackTrace } from "../../base/source-lines.ts";
 import { ParseError, quote } from "../../cli/go-text.ts";
@@ -92,7 +93,7 @@ function openSinks({ outputs, rotation }: LoggerOptions): LogSink[] {
     );
   }
   if (outputs.includes("/dev/null")) return [];
-  return [...new Set(outputs)].map((output) => openSink(output, rotation));
+  return [...new KeyedSet(outputs)].map((output) => openSink(output, rotation));
 }
 
 /** Returns the file that an output names, if any. @throws ParseError for an unknown scheme */
@@ -152,7 +153,7 @@ interface LogOutput {
 const LINES_PER_SECOND = 100;
 
 class Sampler {
-  readonly #counts = new Map<string, number>();
+  readonly #counts = new KeyedMap<string, number>();
   #second = 0;
 
   accepts(message: string): boolean {

@@ -9,6 +9,7 @@ import {
   type Metric,
   type Sample,
 } from "../../api/http/exposition.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import type { SharedBudget } from "../../io/shared-budget.ts";
 import type { StallMeter } from "../../io/stall-meter.ts";
 import { CODE_COUNT, type GrpcMetrics } from "../../net/grpc/metrics.ts";
@@ -232,7 +233,7 @@ export function tlsMetrics(expiry: ExpiryMonitor, handshakes: HandshakeQueue): M
 /** A path can reveal the data directory, so without names the label is only the file's name. */
 function expirySamples(files: readonly CertificateExpiry[], includeNames: boolean): Sample[] {
   // If two files get the same labels, the one that expires first is added last and wins.
-  const samples = new Map<string, Sample>();
+  const samples = new KeyedMap<string, Sample>();
   const latestFirst = files.toSorted((a, b) => b.expiresUnixMs - a.expiresUnixMs);
   for (const expiry of latestFirst) {
     const { port, source } = expiry;

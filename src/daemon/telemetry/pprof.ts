@@ -6,6 +6,7 @@ import { createRequire } from "node:module";
 import { promisify } from "node:util";
 import { type FunctionInput, Profile, type SampleInput, StringTable } from "pprof-format";
 import { plainText } from "../../api/http/health-checks.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import { nodeZlib } from "../../net/lazy-node.ts";
 import type { HttpHandler, HttpRequest, HttpResponse } from "../../wire/rpc.ts";
 
@@ -253,7 +254,7 @@ interface ProfileMetadata {
 
 class PprofBuilder {
   readonly #strings = new StringTable();
-  readonly #functionIds = new Map<string, number>();
+  readonly #functionIds = new KeyedMap<string, number>();
   readonly #functions: Required<FunctionInput>[] = [];
   readonly #samples: SampleInput[] = [];
 

@@ -10,6 +10,7 @@ import type { ProcessInfo } from "../../api/http/endpoints.ts";
 import type { Metric, Sample } from "../../api/http/exposition.ts";
 import { counters, gauges } from "../../api/http/exposition.ts";
 import { BufferPool } from "../../base/buffer-pool.ts";
+import { KeyedMap, KeyedSet } from "../../base/keyed-map.ts";
 import { redactSecrets } from "../../cli/redact.ts";
 import { memoryLimitBytes, resourceLimit, sizeField } from "../../io/host-limits.ts";
 import { trimMemory } from "../../io/libc.ts";
@@ -219,9 +220,9 @@ interface DiskMeasurement {
 export class DiskMonitor {
   readonly #directories: readonly string[];
   readonly #measure: typeof measureDisk;
-  readonly #results = new Map<string, DiskMeasurement & { readonly atMs: number }>();
+  readonly #results = new KeyedMap<string, DiskMeasurement & { readonly atMs: number }>();
   /** The directories that are being measured. */
-  readonly #pending = new Set<string>();
+  readonly #pending = new KeyedSet<string>();
 
   constructor(directories: readonly string[], measure: typeof measureDisk = measureDisk) {
     this.#directories = directories;

@@ -41,6 +41,7 @@ import {
   observeStream,
   parseWatcherChange,
 } from "../../api/observed-calls.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import type { Logger } from "../../base/log.ts";
 import type { CallEngine, UnaryMethod } from "../../client/rpc/call-engine.ts";
 import { dial } from "../../client/rpc/dial.ts";
@@ -119,7 +120,9 @@ export class Tracing {
 
   /** Wraps each RPC handler so that its calls are recorded as spans. */
   trace(methods: MethodTable): MethodTable {
-    return new Map([...methods].map(([path, method]) => [path, this.#traceMethod(path, method)]));
+    return new KeyedMap(
+      [...methods].map(([path, method]) => [path, this.#traceMethod(path, method)]),
+    );
   }
 
   /** Flushes the remaining spans. */
@@ -186,7 +189,7 @@ export class Tracing {
     if (span === null) return open(call);
     /** Operations awaiting their first response, in request order. */
     const pending: (Span | undefined)[] = [];
-    const watchers = new Map<bigint, Span | undefined>();
+    const watchers = new KeyedMap<bigint, Span | undefined>();
     const isWatch = path === Paths.Watch.Watch;
     return observeStream(open, call, {
       onRequest: (bytes, start, end) => {
@@ -293,10 +296,9 @@ interface Operation {
   readonly describe: (bytes: Uint8Array, start: number, end: number) => Attributes;
 }
 
-const utf8 = new TextDecoder();
 /** Truncates before decoding, because a substring would keep the whole string in memory. */
 const keyAttribute = (bytes: Uint8Array): string =>
-  utf8.decode(bytes.subarray(0, MAX_ATTRIBUTE_LENGTH));
+  Buffer.from(bytes.subarray(0, MAX_ATTRIBUTE_LENGTH)).toString();
 
 /** Returns the 64-bit ID as a number if that is exact, and otherwise as a string. */
 function idAttribute(id: bigint): number | string {

@@ -9,6 +9,7 @@
 // which a learner rejects a request. etcd 3.6 changed the format of errors, so each call has the
 // dialect of its cluster's version. CORS and Host checks are in http1/web-requests.ts.
 
+import { KeyedSet } from "../../base/keyed-map.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Timer } from "../../io/io.ts";
 import type { SharedBudget } from "../../io/shared-budget.ts";
@@ -61,7 +62,7 @@ export class JsonGateway {
     const { clock, log, budget, methods } = options;
     this.#options = options;
     this.#context = { clock, log, budget, calls: new Set() };
-    this.#services = new Set([...methods.keys()].map((path) => path.split("/")[1]!));
+    this.#services = new KeyedSet([...methods.keys()].map((path) => path.split("/")[1]!));
   }
 
   /** Returns false if the path does not belong to the gateway. */

@@ -1,6 +1,7 @@
 // Prometheus counters for calls: grpc_server_{started,handled,msg_received,msg_sent}_total. They
 // are plain arrays indexed by method, which the metrics endpoint exports under those names.
 
+import { KeyedMap } from "../../base/keyed-map.ts";
 import { Counter, Family, Histogram } from "../../base/metrics.ts";
 import {
   NOT_WAITING,
@@ -56,7 +57,7 @@ export class GrpcMetrics {
       const slash = path.lastIndexOf("/");
       return { service: path.slice(1, slash), method: path.slice(slash + 1), type: TYPES[kind] };
     });
-    this.indexByPath = new Map([...table.keys()].map((path, at) => [path, at]));
+    this.indexByPath = new KeyedMap([...table.keys()].map((path, at) => [path, at]));
     if (measuresLatency) {
       const labels = ["grpc_method", "grpc_service", "grpc_type"];
       const family = new Family(labels, () => new Histogram(HANDLING_BOUNDS));

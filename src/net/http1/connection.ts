@@ -9,6 +9,7 @@
 // net/http.
 
 import type { Socket } from "node:net";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import type { Clock } from "../../io/io.ts";
 import type { JobQueue } from "../../io/job-queue.ts";
 import type { Evictable, MemoryAccount, SharedBudget } from "../../io/shared-budget.ts";
@@ -405,7 +406,7 @@ export class Http1Exchange implements HttpExchange {
   closesConnection: boolean;
   readonly #connection: Http1Connection;
   readonly #isHttp10: boolean;
-  readonly #extraHeaders = new Map<string, string>();
+  readonly #extraHeaders = new KeyedMap<string, string>();
   readonly #drainWatcher: DrainWatcher;
   #isChunked = false;
   #isClosed = false;

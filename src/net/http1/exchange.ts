@@ -1,6 +1,7 @@
 // One HTTP request and its response, over HTTP/1.1 (connection.ts) or HTTP/2 (stream-exchange.ts).
 // The health and metrics endpoints, the JSON gateway and the peer server all use this abstraction.
 
+import { KeyedMap } from "../../base/keyed-map.ts";
 import type { ClientInfo } from "../../wire/rpc.ts";
 import type { HttpHeaders } from "./http-reader.ts";
 
@@ -72,7 +73,7 @@ export function mergeHeadersAndAddDate(
   baseHeaders: ReadonlyMap<string, string>,
   extraHeaders: HeaderList,
 ): [string, string][] {
-  const headers = new Map([...baseHeaders, ...extraHeaders]);
+  const headers = new KeyedMap([...baseHeaders, ...extraHeaders]);
   const sorted = [...headers].sort(([a], [b]) => (a < b ? -1 : 1));
   return [...sorted, ["Date", new Date().toUTCString()]];
 }

@@ -9,7 +9,7 @@
 // line and the headers). Chunk framing must use CRLF, to prevent request smuggling through a proxy
 // (CVE-2025-22871).
 
-import { HEADER_OVERHEAD_BYTES } from "../limits.ts";
+import { HEADER_OVERHEAD_BYTES, MAX_HEADER_NAME_LENGTH } from "../limits.ts";
 import { UnreadBytes } from "../unread-bytes.ts";
 
 /**
@@ -264,6 +264,7 @@ export class HttpReader {
     if (!NAME.test(name)) throw new HttpParseError(400, "invalid header name");
     if (!VALUE.test(value)) throw new HttpParseError(400, "invalid header value");
     if (++this.#headerCount > MAX_HEADERS) throw this.#tooLongError();
+    if (name.length > MAX_HEADER_NAME_LENGTH) return;
     const key = name.toLowerCase();
     this.#nameBytes += key.length;
     const earlierValues = this.#headers[key];

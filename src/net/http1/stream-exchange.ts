@@ -1,10 +1,12 @@
 // An `HttpExchange` (one plain HTTP request and its response) over an HTTP/2 stream, as used by
 // browsers and by curl on a TLS port.
 
+import { KeyedMap } from "../../base/keyed-map.ts";
 import type { ClientInfo } from "../../wire/rpc.ts";
 import { ErrorCode } from "../http2/frames.ts";
 import type { RequestHead } from "../http2/request-head.ts";
 import { discardSink, emptyData, type Http2Stream, type StreamSink } from "../http2/stream.ts";
+import { MAX_HEADER_NAME_LENGTH } from "../limits.ts";
 import {
   type BodySink,
   DrainWatcher,
@@ -53,7 +55,7 @@ class StreamExchange implements HttpExchange, StreamSink {
   hasResponseBegun = false;
   readonly #stream: Http2Stream;
   readonly #drain: DrainWatcher;
-  readonly #extraHeaders = new Map<string, string>();
+  readonly #extraHeaders = new KeyedMap<string, string>();
   #isClosed = false;
 
   constructor(stream: Http2Stream, head: RequestHead) {
@@ -68,6 +70,7 @@ class StreamExchange implements HttpExchange, StreamSink {
     const headers: Record<string, string | undefined> = Object.create(null);
     for (let at = 0; at < head.fieldCount; at++) {
       const { name, value } = head.fields[at]!;
+      if (name.length > MAX_HEADER_NAME_LENGTH) continue;
       const previous = headers[name];
       headers[name] = previous === undefined ? value : `${previous}, ${value}`;
     }

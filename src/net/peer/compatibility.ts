@@ -5,6 +5,7 @@
 // Only major and minor versions are compared. Each member's version must be at least the other's
 // minimum cluster version.
 
+import { KeyedSet } from "../../base/keyed-map.ts";
 import type { Fields, Logger } from "../../base/log.ts";
 import type { PeerHandlers } from "../../io/io.ts";
 
@@ -101,7 +102,7 @@ const loggedWarnings = new WeakMap<Logger, Set<string>>();
 
 /** Logs repetitions at the debug level, because incompatible peers redial ten times a second. */
 export function warnOnce(log: Logger, message: string, fields: Fields): void {
-  const logged = loggedWarnings.get(log) ?? new Set();
+  const logged = loggedWarnings.get(log) ?? new KeyedSet();
   if (logged.has(message)) log.debug(message, fields);
   else log.warn(message, fields);
   loggedWarnings.set(log, logged.add(message));

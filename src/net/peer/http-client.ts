@@ -4,6 +4,7 @@
 // requests keep one connection to each peer open (periodic-queue.ts).
 
 import type { SecureContext } from "node:tls";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import type { PeerRequest, PeerResponse } from "../../io/io.ts";
 import { PeerError } from "../../io/peer-error.ts";
 import { attempt, type Task, waitFor } from "../../io/task.ts";
@@ -47,7 +48,7 @@ export class HttpClient implements DialOptions {
   readonly localAddress: string | undefined;
   readonly #periodicQueue = new PeriodicQueue();
   /** By URL. A pool is removed with its last connection. */
-  readonly #pools = new Map<string, Pool>();
+  readonly #pools = new KeyedMap<string, Pool>();
   readonly #connections = new Set<HttpConnection>();
   /** The certificates that the connections in `#pools` use. */
   #secureContext: SecureContext | undefined;

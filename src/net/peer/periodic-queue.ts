@@ -3,6 +3,8 @@
 // Timers with the same period overlap every time. Periodic requests therefore run one after the
 // other, which usually delays them less than a TLS handshake would. No other request ever waits.
 
+import { KeyedMap } from "../../base/keyed-map.ts";
+
 /**
  * A request leaves the queue after this time, so that one that hangs does not hold up the next. It
  * covers a round trip between continents.
@@ -14,7 +16,7 @@ export class PeriodicQueue {
    * By URL, the functions that start the queued requests, oldest first. The first has started. Each
    * periodic task has at most one request in a queue.
    */
-  readonly #queues = new Map<string, Set<() => void>>();
+  readonly #queues = new KeyedMap<string, Set<() => void>>();
 
   /**
    * Calls `start` once, when the earlier requests to `url` have left the queue. Returns a

@@ -10,6 +10,7 @@
 import type { Socket } from "node:net";
 import { assert } from "../../base/assert.ts";
 import { FairQueue } from "../../base/fair-queue.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import type { Logger } from "../../base/log.ts";
 import type {
   Clock,
@@ -75,15 +76,15 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
   readonly #timeouts: PeerTimeouts;
   readonly #client: HttpClient;
   readonly #tls: PeerTls | undefined;
-  readonly #peers = new Map<bigint, Peer>();
-  readonly #remotes = new Map<bigint, Remote>();
+  readonly #peers = new KeyedMap<bigint, Peer>();
+  readonly #remotes = new KeyedMap<bigint, Remote>();
   readonly #sockets = new Set<Socket>();
   /**
    * The remote addresses of the connections that count toward `MAX_INCOMING_CONNECTIONS`, grouped
    * by host (`clientNetworkOf`).
    */
   readonly #incoming = new FairQueue<string>();
-  readonly #incomingSockets = new Map<string, Socket>();
+  readonly #incomingSockets = new KeyedMap<string, Socket>();
   #context: PeerContext | null = null;
   #server: PeerServer | null = null;
   #timer: Timer | null = null;

@@ -1,13 +1,14 @@
 // Selects one of a peer's URLs. All connections to the peer share the selection, and a failure
 // advances it to the next URL.
 
+import { KeyedSet } from "../../base/keyed-map.ts";
 import { Condition, type Task } from "../../io/task.ts";
 
 export class UrlPicker {
   #urls: readonly string[];
   #currentIndex = 0;
   /** The URLs at which the last connection attempt failed with ECONNREFUSED. */
-  readonly #refusedUrls = new Set<string>();
+  readonly #refusedUrls = new KeyedSet<string>();
   readonly #refusalsCleared = new Condition();
 
   constructor(urls: readonly string[]) {

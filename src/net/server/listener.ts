@@ -6,6 +6,7 @@
 import { unlinkSync } from "node:fs";
 import { createServer, isIPv4, type ListenOptions, type Server, type Socket } from "node:net";
 import { systemErrorText } from "../../base/file-error.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import type { Logger } from "../../base/log.ts";
 import { runAcceptStep } from "../accept-step.ts";
 import { TCP_KEEPALIVE_DELAY_MS } from "../connect.ts";
@@ -211,7 +212,7 @@ export interface ListenAddress {
 
 /** Returns the distinct addresses in `urls`. */
 export function endpointsOf(urls: readonly string[]): ListenAddress[] {
-  const endpoints = new Map<string, ListenAddress>();
+  const endpoints = new KeyedMap<string, ListenAddress>();
   for (const url of urls.map(parseListenUrl)) {
     // As in Go, localhost means the IPv4 loopback address.
     const host = url.host === "localhost" ? "127.0.0.1" : url.host;

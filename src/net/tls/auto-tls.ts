@@ -3,6 +3,7 @@
 
 import { existsSync, mkdirSync, writeFileSync } from "node:fs";
 import { join, resolve } from "node:path";
+import { KeyedSet } from "../../base/keyed-map.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 
@@ -41,7 +42,7 @@ export async function selfCertFiles(options: {
     "certificate-validity-bound-not-after": new Date(notAfterMs).toISOString(),
   });
   const names = hosts.map((host) => host.replace(/:\d+$/, "").replace(/^\[|\]$/g, ""));
-  const unique = [...new Set(names)].filter((name) => name !== "");
+  const unique = [...new KeyedSet(names)].filter((name) => name !== "");
   // Imported lazily from a separate JavaScript bundle, because the ASN.1 library is only needed to
   // generate a certificate.
   const { generateCert } = await import("./self-cert.ts");

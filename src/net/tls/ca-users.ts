@@ -4,6 +4,7 @@
 
 import type { X509Certificate } from "node:crypto";
 import type { Socket } from "node:net";
+import { KeyedMap, KeyedSet } from "../../base/keyed-map.ts";
 import type { Clock } from "../../io/io.ts";
 import { keyIdOf, signersOf, subjectText } from "./chains.ts";
 
@@ -33,9 +34,9 @@ interface Client {
 export class CaUsers {
   readonly #clock: Pick<Clock, "monotonicMs">;
   /** By certificate and address. */
-  readonly #connected = new Map<string, Client>();
+  readonly #connected = new KeyedMap<string, Client>();
   /** Likewise, in the order of their last disconnect. */
-  readonly #disconnected = new Map<string, Client>();
+  readonly #disconnected = new KeyedMap<string, Client>();
 
   constructor(clock: Pick<Clock, "monotonicMs">) {
     this.#clock = clock;
@@ -79,7 +80,7 @@ export class CaUsers {
     this.#forgetOldest();
     const key = keyIdOf(ca);
     const nowMs = this.#clock.monotonicMs();
-    const seen = new Set<string>();
+    const seen = new KeyedSet<string>();
     const clients: CaClients["clients"] = [];
     for (const client of [
       ...this.#connected.values(),

@@ -3,6 +3,7 @@
 
 import type { X509Certificate } from "node:crypto";
 import type { DetailedPeerCertificate, TLSSocket } from "node:tls";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import { nodeCrypto } from "../lazy-node.ts";
 import { PEM_CERTIFICATE_PATTERN } from "./certificate-checks.ts";
 import { readTlsFile } from "./read-tls-file.ts";
@@ -16,7 +17,7 @@ const MAX_CHAIN_LENGTH = 10;
 const MAX_CACHED_CERTIFICATES = 64;
 
 /** By SHA-256 fingerprint. */
-const parsedCertificates = new Map<string, X509Certificate>();
+const parsedCertificates = new KeyedMap<string, X509Certificate>();
 
 /**
  * Returns the other side's certificate, if it sent one, followed by its issuers. Node finds these

@@ -13,6 +13,7 @@
 import type { X509Certificate } from "node:crypto";
 import type { Socket } from "node:net";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
+import { KeyedMap, KeyedSet } from "../../base/keyed-map.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Timer } from "../../io/io.ts";
 import { type CaClients, CaUsers } from "./ca-users.ts";
@@ -82,12 +83,12 @@ interface ConnectedClient {
 export class ExpiryMonitor {
   readonly #clock: Clock;
   readonly #log: Logger;
-  readonly #ports = new Map<string, WatchedFiles<PortFiles>>();
+  readonly #ports = new KeyedMap<string, WatchedFiles<PortFiles>>();
   /**
    * Connected clients by certificate fingerprint. Entries are removed on disconnect, so the
    * connection limit bounds the size.
    */
-  readonly #clients = new Map<string, ConnectedClient>();
+  readonly #clients = new KeyedMap<string, ConnectedClient>();
   /**
    * Caches the issuing CA, keyed first by CA bundle and then by certificate, so that a signature is
    * verified again only after the bundle or the certificate is reloaded.
@@ -178,7 +179,7 @@ export class ExpiryMonitor {
       const { renewalError } = files.current();
       return files.error?.message ?? renewalError ?? [];
     });
-    return [...new Set(messages)];
+    return [...new KeyedSet(messages)];
   }
 
   /** Returns the certificates of connected clients that need to be renewed first, in order. */
@@ -201,7 +202,7 @@ export class ExpiryMonitor {
     const keyOf = ({ kind, source, expiresUnixMs }: CertificateExpiry): string =>
       `${kind} ${source} ${expiresUnixMs}`;
     return [
-      ...new Map(this.files().map((expiry) => [keyOf(expiry), expiry])).values(),
+      ...new KeyedMap(this.files().map((expiry) => [keyOf(expiry), expiry])).values(),
       ...this.clients(),
     ];
   }
@@ -211,7 +212,7 @@ export class ExpiryMonitor {
     const bundles = [...this.#ports.keys()]
       .map((port) => this.#bundleOf(port))
       .filter(({ length }) => length > 1 && length <= MAX_REPORTED_CAS);
-    const cas = new Map(bundles.flat().map((ca) => [ca.fingerprint256, ca]));
+    const cas = new KeyedMap(bundles.flat().map((ca) => [ca.fingerprint256, ca]));
     return [...cas.values()].map((ca) => ({
       subject: subjectText(ca),
       expiresUnixMs: Date.parse(ca.validTo),

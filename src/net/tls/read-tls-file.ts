@@ -1,6 +1,7 @@
 import { readFileSync, statSync } from "node:fs";
+import { KeyedMap } from "../../base/keyed-map.ts";
 
-const pipeContents = new Map<string, Buffer>();
+const pipeContents = new KeyedMap<string, Buffer>();
 
 /**
  * Reads a certificate, key or revocation list. These files are read repeatedly to pick up

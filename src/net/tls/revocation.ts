@@ -11,6 +11,7 @@
 // 1,000 entries and rejects a CRL with 10,000.
 
 import type { X509Certificate } from "node:crypto";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import { signersOf } from "./chains.ts";
 import { verificationError } from "./tls-error-text.ts";
 
@@ -59,7 +60,7 @@ interface Crl {
 
 export class RevocationList {
   readonly #crls: readonly Crl[];
-  #cache = new Map<string, boolean>();
+  #cache = new KeyedMap<string, boolean>();
 
   /** The file may contain several CRLs. @throws Error if it is malformed */
   constructor(file: Uint8Array) {
@@ -79,7 +80,7 @@ export class RevocationList {
     let isRevoked = this.#cache.get(serial);
     if (isRevoked === undefined) {
       isRevoked = this.#crls.some(({ entries }) => hasSerial(entries, serial));
-      if (this.#cache.size >= MAX_CACHED_LOOKUPS) this.#cache = new Map();
+      if (this.#cache.size >= MAX_CACHED_LOOKUPS) this.#cache = new KeyedMap();
       this.#cache.set(serial, isRevoked);
     }
     return isRevoked;

@@ -144,6 +144,7 @@ test("a session is resumed only on a port that verifies no certificates", async 
     for (const trustedCaFile of ["", authority.certFile]) {
       const testPort = await new TestPort({ trustedCaFile }).open();
       await testPort.connect(client, { maxVersion });
+      await until(() => testPort.lastSession !== undefined || trustedCaFile !== "");
       const again = await testPort.connect(client, { maxVersion, session: testPort.lastSession });
       assert.equal(again?.socket.isSessionReused(), trustedCaFile === "", maxVersion);
     }

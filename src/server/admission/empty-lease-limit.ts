@@ -9,6 +9,7 @@
 // Leases have no owner in the replicated state. Each member tracks only the grants that it served,
 // and only while empty leases exceed their share of memory.
 
+import { KeyedMap } from "../../base/keyed-map.ts";
 import type { Leases } from "../../state/lease/leases.ts";
 import type { ApplyOutcome } from "../../state/outcome.ts";
 import { decodeLeaseGrantRequest } from "../../wire/generated/messages/rpc-lease.ts";
@@ -66,7 +67,7 @@ interface EmptyLeaseDeps {
 export class EmptyLeaseLimit {
   readonly #deps: EmptyLeaseDeps;
   /** Recent grants by user, or by host if authentication is disabled. */
-  readonly #grants = new Map<string, CountedGrant[]>();
+  readonly #grants = new KeyedMap<string, CountedGrant[]>();
 
   constructor(deps: EmptyLeaseDeps) {
     this.#deps = deps;

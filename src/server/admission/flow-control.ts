@@ -17,6 +17,7 @@
 // A minority therefore slows down only its own clients. Members that run etcd report no pressure.
 
 import { assert } from "../../base/assert.ts";
+import { KeyedMap, KeyedSet } from "../../base/keyed-map.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network } from "../../io/io.ts";
 import { sleep, type Task, type TaskScope } from "../../io/task.ts";
@@ -71,9 +72,9 @@ export class FlowControl {
   #pressure = 0;
   /** When each commit index that is not applied yet was first seen, oldest first. */
   readonly #unapplied: { readonly atMs: number; index: number }[] = [];
-  readonly #reports = new Map<bigint, { readonly atMs: number; readonly pressure: number }>();
+  readonly #reports = new KeyedMap<bigint, { readonly atMs: number; readonly pressure: number }>();
   /** The peers that `#report` is running for. */
-  readonly #recipients = new Set<bigint>();
+  readonly #recipients = new KeyedSet<bigint>();
   #loggedAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(deps: FlowControlDeps) {

@@ -14,6 +14,7 @@
 
 import { CONTROL_PREFIX } from "../../base/control-prefix.ts";
 import type { Steps } from "../../base/job.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
@@ -104,7 +105,7 @@ export class PrefixQuotas {
   }
 
   #load(settings: readonly Setting[]): void {
-    const before = new Map(this.#states.map((state) => [state.prefix, state]));
+    const before = new KeyedMap(this.#states.map((state) => [state.prefix, state]));
     this.#states = [];
     for (const { name, value } of settings) this.#add(name, value, before.get(name));
     const enforced = this.#states.filter(({ quota }) => !(quota instanceof Error));

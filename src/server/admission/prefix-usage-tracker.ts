@@ -3,6 +3,7 @@
 // proposed but not yet applied count too.
 
 import { assert } from "../../base/assert.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import type { Clock } from "../../io/io.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
@@ -45,7 +46,7 @@ export class PrefixUsageTracker {
   readonly #prefix: string;
   readonly #end: string | undefined;
   readonly #clock: Clock;
-  readonly #pending = new Map<string, PendingPut>();
+  readonly #pending = new KeyedMap<string, PendingPut>();
   #pendingBytes = 0;
   #pendingKeys = 0;
   /** The prefix's size at the last measurement, plus what this member has added since. */

@@ -18,6 +18,7 @@
 // No number of other clients can therefore reset a limit.
 
 import { assert } from "../../base/assert.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import { Counter } from "../../base/metrics.ts";
 import { TokenBucket } from "../../base/token-bucket.ts";
 import type { CallerLimits } from "../../config/flags.ts";
@@ -122,7 +123,7 @@ export class RateLimiter {
   readonly #connectionLimits: Limits | undefined;
   readonly #userLimits: Limits | undefined;
   readonly #connections = new WeakMap<ClientInfo, Allowance>();
-  readonly #users = new Map<string, Allowance>();
+  readonly #users = new KeyedMap<string, Allowance>();
   /** By kind, so that a limit on writes does not slow down reads. */
   readonly #throttleRules: Record<RequestKind, readonly ThrottleRule[]> = { write: [], read: [] };
 

@@ -9,6 +9,7 @@
 // expires.
 
 import { assert } from "../../base/assert.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import { shellWord } from "../../base/printable.ts";
 import type { ClientSelector, Throttle } from "../../wire/generated/messages/quorate.ts";
 
@@ -116,7 +117,7 @@ export function decodeLimit(value: string): ThrottleLimit | undefined {
  * throttle's count of rejected requests summed over all members.
  */
 export function sumRejections(byMember: readonly (readonly Throttle[])[]): Throttle[] {
-  const totals = new Map<string | number, number>();
+  const totals = new KeyedMap<string | number, number>();
   // If the selectors were hidden from the caller, identify a throttle by its position, because all
   // members list throttles in the same order.
   const idOf = ({ selector }: Throttle, at: number) => (selector ? encodeSelector(selector) : at);

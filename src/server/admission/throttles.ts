@@ -12,6 +12,7 @@
 // drawbacks: leader changes extend leases, and restoring an old backup would restart the lease and
 // so reactivate an expired throttle.
 
+import { KeyedMap } from "../../base/keyed-map.ts";
 import { latin1Bytes } from "../../base/latin1.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
@@ -93,7 +94,9 @@ export class Throttles {
   refresh(): void {
     const settings = this.#keys.readIfChanged();
     if (settings === undefined) return;
-    const previous = new Map(this.#throttles.map((throttle) => [throttle.setting.name, throttle]));
+    const previous = new KeyedMap(
+      this.#throttles.map((throttle) => [throttle.setting.name, throttle]),
+    );
     this.#throttles = settings.flatMap((setting) => {
       const known = previous.get(setting.name);
       previous.delete(setting.name);

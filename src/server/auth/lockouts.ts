@@ -3,6 +3,7 @@
 // is responding correctly. The list states what was rejected, and not whether it should have been.
 
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import { printable } from "../../base/printable.ts";
 import type { Clock } from "../../io/io.ts";
 import type { ClientSelector, LockedOutClient } from "../../wire/generated/messages/quorate.ts";
@@ -30,9 +31,9 @@ export class Lockouts {
   readonly #clock: Pick<Clock, "monotonicMs">;
   /** In LRU order, least recent first. */
   readonly #rejected: Readonly<Record<Credential, Map<string, Rejections>>> = {
-    certificate: new Map(),
-    password: new Map(),
-    permissions: new Map(),
+    certificate: new KeyedMap(),
+    password: new KeyedMap(),
+    permissions: new KeyedMap(),
   };
 
   constructor(clock: Pick<Clock, "monotonicMs">) {

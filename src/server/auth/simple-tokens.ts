@@ -3,6 +3,7 @@
 // As in etcd, tokens do not survive a restart.
 
 import { Heap } from "../../base/heap.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import { type AuthInfo, NO_USER } from "../../state/auth/permissions.ts";
 
 /**
@@ -50,8 +51,8 @@ interface Token {
 export class SimpleTokens {
   readonly #ttlMs: number;
   readonly #maxCount: number;
-  readonly #byText = new Map<string, Token>();
-  readonly #byUser = new Map<string, UserTokens>();
+  readonly #byText = new KeyedMap<string, Token>();
+  readonly #byUser = new KeyedMap<string, UserTokens>();
   readonly #heap = new Heap<Token>((a, b) => a.dueMs < b.dueMs);
   #lastFound: Token | undefined;
 

@@ -14,6 +14,7 @@
 
 import { assert } from "../../base/assert.ts";
 import { countOf } from "../../base/english.ts";
+import { KeyedMap, KeyedSet } from "../../base/keyed-map.ts";
 import { maxOf } from "../../base/lists.ts";
 import { isoTime } from "../../io/system-clock.ts";
 import { ARCHIVE_DIRECTORY, parseDirectoryName, runsOf, summaryOf } from "./archive-layout.ts";
@@ -101,7 +102,7 @@ export async function readCatalog(
   { trustsSummaries = true }: { readonly trustsSummaries?: boolean } = {},
 ): Promise<Timeline[]> {
   const unrecognized: string[] = [];
-  const timelines = new Map<string, Timeline>();
+  const timelines = new KeyedMap<string, Timeline>();
   const timelineOf = (id: string, clusterId: string): Timeline => {
     if (!timelines.has(id)) timelines.set(id, { id, clusterId, backups: [], runs: [] });
     return timelines.get(id)!;
@@ -169,7 +170,7 @@ export async function listSegments(
 ): Promise<Segment[]> {
   const unrecognized: string[] = [];
   const segments: Segment[] = [];
-  const byDirectory = new Map(runs.map((run) => [run.directory, run]));
+  const byDirectory = new KeyedMap(runs.map((run) => [run.directory, run]));
   for (const { directory, memberId, timeline } of byDirectory.values()) {
     for (const name of await listFiles(source, directory, unrecognized)) {
       const info = parseSegmentName(name);
@@ -236,7 +237,9 @@ export function recoverableRanges({ backups, runs }: Timeline): RecoverableRange
       toIndex,
       toRevision: last?.revision ?? firstBackup.revision,
       periods: periodsOf(included, firstBackup),
-      memberIds: [...new Set([firstBackup, ...included].map(({ memberId }) => memberId))].sort(),
+      memberIds: [
+        ...new KeyedSet([firstBackup, ...included].map(({ memberId }) => memberId)),
+      ].sort(),
     });
   }
   return ranges;

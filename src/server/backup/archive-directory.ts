@@ -2,6 +2,7 @@
 // which are files of archived Raft entries (archive-layout.ts). Both list only the directories that
 // they have to examine, so their cost does not depend on the retention period.
 
+import { KeyedSet } from "../../base/keyed-map.ts";
 import type { Task } from "../../io/task.ts";
 import {
   ARCHIVE_DIRECTORY,
@@ -75,7 +76,7 @@ export function* pruneSegments(
   retained: readonly BackupFile[],
   keepFromMs: number = Infinity,
 ): Task {
-  const finishedTimelines = new Set<string>();
+  const finishedTimelines = new KeyedSet<string>();
   for (const { name: directory, timeline } of yield* listDirectories(store, root)) {
     if (finishedTimelines.has(timeline)) continue;
     // A backup's `base` is its position in a timeline, if it has one.

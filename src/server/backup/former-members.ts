@@ -8,6 +8,7 @@
 // Every deletion rests on positive evidence: the cluster has committed the owner's removal, and
 // enough newer backups were seen. A backup that a listing omits can only postpone a deletion.
 
+import { KeyedSet } from "../../base/keyed-map.ts";
 import {
   type BackupFile,
   expiredBackups,
@@ -43,7 +44,7 @@ interface CleanupInput {
 export function planFormerMemberCleanup(input: CleanupInput): FormerMemberCleanup | undefined {
   const { owners, own, keepCount, spacingMs, wallMs } = input;
   if (keepCount === 0 || owners.length === 0) return undefined;
-  const ownerSet = new Set(owners);
+  const ownerSet = new KeyedSet(owners);
   const names = input.names.filter((name) => ownerSet.has(ownerOf(name)));
   const former = names.flatMap((name) => parseBackupName(`${ownerOf(name)}-`, name) ?? []);
   const files = oldestFirst([...own, ...former], wallMs);

@@ -8,6 +8,7 @@
 // starts from an older full backup. It lists only the directories between that backup and its
 // target.
 
+import { KeyedMap } from "../../base/keyed-map.ts";
 import { maxOf } from "../../base/lists.ts";
 import { isoTime } from "../../io/system-clock.ts";
 import {
@@ -121,7 +122,7 @@ async function recoverTo(
 function runsToList({ runs }: Timeline, index: number, goal: Goal): Run[] {
   // The index of a revision is not known, but it is no higher than the end of a run that has
   // reached it. Each member has its own bound, because a diverged one may have wrong revisions.
-  const endIndexes = new Map<string, number>();
+  const endIndexes = new KeyedMap<string, number>();
   return runs.filter(({ memberId, fromIndex, toIndex, revision }) => {
     if (toIndex < index || fromIndex >= (endIndexes.get(memberId) ?? Infinity)) return false;
     const hasReachedGoal = (goal.by === "index" ? toIndex : revision) >= goal.value;
@@ -187,7 +188,10 @@ function missingSegmentProblems(
   segments: readonly Segment[],
 ): string[] {
   const problems: string[] = [];
-  const lastByMember = new Map<string, { readonly index: number; readonly revision: number }>();
+  const lastByMember = new KeyedMap<
+    string,
+    { readonly index: number; readonly revision: number }
+  >();
   // Segments before a member's oldest full backup are deleted by its retention policy, so look for
   // gaps only after that backup.
   // The order is reversed so that each member's oldest backup is the one that stays in the map.

@@ -2,6 +2,7 @@
 // file can therefore disappear after it was listed, but only once its directory has a merged
 // segment with the same entries.
 
+import { KeyedMap } from "../../base/keyed-map.ts";
 import { type ArchiveSource, listSegments, type Segment } from "./archive-catalog.ts";
 import { covers } from "./archive-layout.ts";
 import { type ArchivedEntry, decodeSegment } from "./segment.ts";
@@ -32,7 +33,7 @@ interface Replacement {
 class SegmentReader {
   readonly #source: ArchiveSource;
   /** The merged segment that was last needed for each member, because it replaces many files. */
-  readonly #replacements = new Map<string, Replacement>();
+  readonly #replacements = new KeyedMap<string, Replacement>();
 
   constructor(source: ArchiveSource) {
     this.#source = source;

@@ -1,12 +1,13 @@
 // The options with which an offline tool starts a member on an in-memory overlay of its files.
 
+import { KeyedMap } from "../../base/keyed-map.ts";
 import { defaultConfig } from "../../config/flags.ts";
 import type { DataDirOptions } from "../../storage/data-dir.ts";
 import type { BootOptions } from "./boot.ts";
 
 export const DRY_RUN_OPTIONS: Omit<BootOptions, keyof DataDirOptions> = {
   ...defaultConfig(),
-  initialCluster: new Map(),
+  initialCluster: new KeyedMap(),
   initialClusterToken: "",
   autoJoin: undefined,
   autoMaintenance: "off",

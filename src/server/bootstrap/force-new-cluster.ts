@@ -18,6 +18,7 @@
 
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { Job } from "../../base/job.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import type { Logger } from "../../base/log.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { Clock, Disk } from "../../io/io.ts";
@@ -187,7 +188,7 @@ function withoutOwnRemoval(
 function membersAfter(backend: Backend, entries: readonly Entry[]): ReadonlyMap<bigint, boolean> {
   const members = new Members(backend, { maxLearners: Infinity, serverVersion: ETCD_VERSION });
   members.restore();
-  const isLearnerById = new Map(members.all().map(({ id, isLearner }) => [id, isLearner]));
+  const isLearnerById = new KeyedMap(members.all().map(({ id, isLearner }) => [id, isLearner]));
   for (const entry of entries) {
     const isApplied = entry.index <= backend.appliedIndex;
     if (isApplied || entry.type !== EntryType.EntryConfChange) continue;

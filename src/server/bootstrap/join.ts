@@ -6,6 +6,7 @@
 //                                      in which case it must not return with an empty log
 
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
+import { KeyedMap, KeyedSet } from "../../base/keyed-map.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Network, PeerResponse } from "../../io/io.ts";
 import { attempt, type Task, waitFor } from "../../io/task.ts";
@@ -149,10 +150,10 @@ function* matchMembers(
     throw new Error(`error validating peerURLs {${memberDescriptions.join(" ")}}: ${detail}`);
   };
   if (existing.length !== members.length) fail("member count is unequal");
-  const ids = new Map<string, bigint>();
+  const ids = new KeyedMap<string, bigint>();
   // Pair identical URLs first, to avoid waiting for unnecessary DNS lookups.
   const keyOf = (urls: readonly string[]): string => [...urls].sort().join();
-  const existingKeys = new Set(existing.map(({ peerUrls }) => keyOf(peerUrls)));
+  const existingKeys = new KeyedSet(existing.map(({ peerUrls }) => keyOf(peerUrls)));
   const unpaired = members.filter(({ peerUrls }) => !existingKeys.has(keyOf(peerUrls)));
   for (const { id, peerUrls } of existing) {
     let reason = "";

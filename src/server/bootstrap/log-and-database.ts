@@ -10,6 +10,7 @@
 
 import { CorruptionError } from "../../base/corruption-error.ts";
 import type { Steps } from "../../base/job.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import type { Logger } from "../../base/log.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { Clock, Disk } from "../../io/io.ts";
@@ -80,7 +81,10 @@ export function checkHasDatabase(
  * @throws UnusableDataError if entries are lost, or if the member has no peers that could repair it
  */
 export function* checkQuarantined(disk: Disk, options: DataDirOptions): Steps<number> {
-  const commits = readCommits(skippingBadBlocks(disk, new Map()), memberPaths(options).corrupted);
+  const commits = readCommits(
+    skippingBadBlocks(disk, new KeyedMap()),
+    memberPaths(options).corrupted,
+  );
   const { appliedIndex, membership } = commits[0] ?? {};
   if (commits.length === 2 && appliedIndex && membership?.members[1]) return appliedIndex;
   const inspection = yield* inspect(disk, options);

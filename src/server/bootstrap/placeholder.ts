@@ -9,6 +9,7 @@
 // database or from --initial-cluster. A wrong URL can delay the repair, but it cannot change a
 // quorum, and peers reject messages that are addressed to another member.
 
+import { KeyedMap } from "../../base/keyed-map.ts";
 import { latin1Bytes } from "../../base/latin1.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { Disk } from "../../io/io.ts";
@@ -71,7 +72,7 @@ function membershipAtSnapshot(sources: MembershipSources): V2Membership | undefi
   const { disk, dataDir, snapshot, configured } = sources;
   const dumped = snapFileMembers({ disk, snapDirectory: dataDir.snapDirectory, snapshot });
   if (dumped !== undefined || snapshot.confState === undefined) return dumped;
-  const commits = readCommits(skippingBadBlocks(disk, new Map()), dataDir.corruptedPath);
+  const commits = readCommits(skippingBadBlocks(disk, new KeyedMap()), dataDir.corruptedPath);
   const candidates = [
     ...commits.flatMap(({ membership }) => membership?.members ?? []),
     ...configured,

@@ -41,6 +41,7 @@
 // has one blind spot: if this member never started in the old incarnation, it cannot recognize an
 // old member until it has published its own client URLs.
 
+import { KeyedMap, KeyedSet } from "../../base/keyed-map.ts";
 import type { Logger } from "../../base/log.ts";
 import type {
   Clock,
@@ -155,9 +156,9 @@ export class IncarnationGuard implements Network {
   readonly #network: Network;
   readonly #admissions: Admissions;
   /** The peer URLs of all other members, admitted or not. */
-  readonly #peers = new Map<bigint, readonly string[]>();
+  readonly #peers = new KeyedMap<bigint, readonly string[]>();
   /** Admitted peers, including vouched-for members whose addition we have not applied yet. */
-  readonly #admitted = new Set<bigint>();
+  readonly #admitted = new KeyedSet<bigint>();
   /** The last member outside our membership that has sent us a message since the previous probe. */
   #unknownSender: bigint | undefined;
   #nextWarningMs = 0;
@@ -415,9 +416,9 @@ function load({ records, members, appliedIndex }: GuardDeps): Admissions | undef
     appliedIndex >= removalIndex && excluded.some((id) => members.find(id) !== undefined);
   if (isUndone) return undefined;
   return {
-    unverified: new Set(unverified),
-    excluded: new Set(excluded),
+    unverified: new KeyedSet(unverified),
+    excluded: new KeyedSet(excluded),
     removalIndex,
-    tokens: new Set(tokens),
+    tokens: new KeyedSet(tokens),
   };
 }

@@ -7,6 +7,7 @@
 // reports, because they would miss a quarantine that began since the last poll.
 
 import { assert } from "../../base/assert.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import type { Clock, Network } from "../../io/io.ts";
 import { PeerError } from "../../io/peer-error.ts";
 import { all, sleep, type Task, type TaskScope } from "../../io/task.ts";
@@ -63,7 +64,7 @@ export type CopyStates = (id: bigint) => CopyState;
 
 export class PeerStatus {
   readonly #deps: PeerStatusDeps;
-  readonly #lastContacts = new Map<bigint, PeerContact>();
+  readonly #lastContacts = new KeyedMap<bigint, PeerContact>();
 
   constructor(deps: PeerStatusDeps) {
     this.#deps = deps;
@@ -192,7 +193,7 @@ export class PeerStatus {
    * `isComplete` is true if every peer has responded.
    */
   *fetchTimelines(): Task<{ timelines: Map<bigint, string>; isComplete: boolean }> {
-    const timelines = new Map<bigint, string>();
+    const timelines = new KeyedMap<bigint, string>();
     const responses = yield* this.poll();
     for (const [id, response] of responses) {
       const archive = response instanceof Error ? undefined : response.report?.backup?.archive;
@@ -226,7 +227,7 @@ export class PeerStatus {
     options: PeerCallOptions = {},
   ): Task<Map<bigint, PeerContact | PeerError>> {
     const responses = yield* all(peers.map((peer) => this.#query(peer, options)));
-    return new Map(peers.map(({ id }, at) => [id, responses[at]!]));
+    return new KeyedMap(peers.map(({ id }, at) => [id, responses[at]!]));
   }
 
   *#query(peer: MemberRecord, options: PeerCallOptions): Task<PeerContact | PeerError> {

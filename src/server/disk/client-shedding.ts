@@ -15,6 +15,7 @@
 // It takes its clients back when it has recovered and caught up, or when the others stop being a
 // healthy quorum.
 
+import { KeyedMap } from "../../base/keyed-map.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter } from "../../base/metrics.ts";
 import type { Clock } from "../../io/io.ts";
@@ -216,7 +217,7 @@ function outlierMs(peers: readonly HealthyPeer[]): number {
 
 /** Remembers when each peer's applied index was last seen to advance. */
 class PeerProgress {
-  readonly #peers = new Map<bigint, { appliedIndex: number; advancedAtMs: number }>();
+  readonly #peers = new KeyedMap<bigint, { appliedIndex: number; advancedAtMs: number }>();
 
   /** Records a peer's response. Returns the milliseconds since it last made progress. */
   observe({ id, appliedIndex }: HealthyPeer, nowMs: number): number {

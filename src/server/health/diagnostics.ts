@@ -11,6 +11,7 @@
 // receiving member checks it, just as when a learner promotion is forwarded. For a caller with a
 // certificate, its name is sent instead, and believed only from a peer that has a certificate.
 
+import { KeyedSet } from "../../base/keyed-map.ts";
 import type { Clock, Network } from "../../io/io.ts";
 import { PeerError } from "../../io/peer-error.ts";
 import { all, attempt, attemptRpc, runJob, type Task, type TaskScope } from "../../io/task.ts";
@@ -143,7 +144,7 @@ export class Diagnostics {
     const query = { ...credentials, report: "leases", leaseIds: selectedIds(selection) } as const;
     // The ages refer to this moment, even if one member takes seconds to time out.
     const nowUnixMs = Math.round(clock.wallMs());
-    const ids = new Set([ownId, ...members.all().map(({ id }) => id)]);
+    const ids = new KeyedSet([ownId, ...members.all().map(({ id }) => id)]);
     const results = yield* all(
       [...ids].map((memberId) => this.#leaseReport({ ...query, memberId })),
     );

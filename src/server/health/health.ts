@@ -12,6 +12,7 @@
 import { ETCD_VERSION, PRODUCT_VERSION } from "../../base/etcd-version.ts";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import { STEP_US, type Steps } from "../../base/job.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import { maxOf } from "../../base/lists.ts";
 import type { Logger } from "../../base/log.ts";
 import { printable } from "../../base/printable.ts";
@@ -160,7 +161,7 @@ export class Health {
   /** Callers that are waiting for the current round of probes. Undefined between rounds. */
   #waiting: Set<Waiter> | undefined;
   /** The versions of members that run Go etcd and therefore send no report. */
-  readonly #goEtcdVersions = new Map<bigint, string>();
+  readonly #goEtcdVersions = new KeyedMap<bigint, string>();
   #probes: Probes | undefined;
   readonly #cache = new Map<Audience, { readonly atMs: number; readonly report: HealthReport }>();
 

@@ -7,6 +7,7 @@
 // to a member that runs etcd is not measured.
 
 import { assert } from "../../base/assert.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import type { Clock, Network } from "../../io/io.ts";
 import { PeerError } from "../../io/peer-error.ts";
 import { sleep, type Task, type TaskScope } from "../../io/task.ts";
@@ -55,7 +56,7 @@ export class LinkMonitor {
   readonly #startedMs: number;
   readonly #intervalMs: number;
   /** The peers that are being probed. The history is undefined if the link cannot be measured. */
-  readonly #links = new Map<bigint, LinkHistory | undefined>();
+  readonly #links = new KeyedMap<bigint, LinkHistory | undefined>();
   #isStarted = false;
 
   constructor(deps: LinkMonitorDeps) {

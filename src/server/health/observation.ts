@@ -1,6 +1,7 @@
 // The input of the rules that find problems (problems.ts), and the wording that they share.
 
 import { listOf } from "../../base/english.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import { shellWord } from "../../base/printable.ts";
 import type {
   MemberHealth,
@@ -98,7 +99,7 @@ export function groupBy<Item>(
   items: readonly Item[],
   keyOf: (item: Item) => string,
 ): [Item, ...Item[]][] {
-  const groups = new Map<string, [Item, ...Item[]]>();
+  const groups = new KeyedMap<string, [Item, ...Item[]]>();
   for (const item of items) {
     const group = groups.get(keyOf(item));
     if (group === undefined) groups.set(keyOf(item), [item]);

@@ -1,6 +1,7 @@
 // Records in the event log when this member loses and regains a peer or the quorum.
 
 import { shortDurationText } from "../../base/duration-text.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import type { Clock, Network } from "../../io/io.ts";
 import type { Members } from "../../state/members.ts";
 import { displayName } from "../../wire/health-report.ts";
@@ -22,7 +23,10 @@ interface OutageRecorderDeps {
 export class OutageRecorder {
   readonly #deps: OutageRecorderDeps;
   /** The members that were disconnected at the last check. */
-  readonly #disconnected = new Map<bigint, { readonly sinceMs: number; isRecorded: boolean }>();
+  readonly #disconnected = new KeyedMap<
+    bigint,
+    { readonly sinceMs: number; isRecorded: boolean }
+  >();
   #peersCheckedMs: number;
   #waitingSinceMs: number | undefined;
 

@@ -15,6 +15,7 @@ import { shortDurationText } from "../../base/duration-text.ts";
 import { countOf, listOf, numberText, percentOf } from "../../base/english.ts";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import { humanSize } from "../../base/human-size.ts";
+import { KeyedSet } from "../../base/keyed-map.ts";
 import { pushAll } from "../../base/lists.ts";
 import { printable, shellWord } from "../../base/printable.ts";
 import type { PeerErrorKind } from "../../io/peer-error.ts";
@@ -152,7 +153,7 @@ export function evaluateCluster(
     (a, b) => !blocked.some(({ from, to }) => from === a && to === b),
   );
   const faultTolerance = canCommit ? Math.max(0, working.length - quorum) : -1;
-  const degradedIds = new Set(
+  const degradedIds = new KeyedSet(
     problems
       .filter(({ code, severity }) => PROBLEMS[code].kind !== "risk" && severity !== "NOTICE")
       .map(({ memberId }) => memberId),
@@ -490,7 +491,7 @@ function disputeDetails({ members, reporting }: Cluster): string[] {
       details.push(`${name} is withholding a snapshot from ${namesById(withheldFrom)}.`);
     }
   }
-  for (const id of new Set(reporting.flatMap(({ report }) => report.unverifiedCopies))) {
+  for (const id of new KeyedSet(reporting.flatMap(({ report }) => report.unverifiedCopies))) {
     details.push(
       `${namesById([id])} has an unverified copy of another member's data, so it does not count.`,
     );
@@ -655,7 +656,7 @@ function resourceProblem(resource: Resource, member: MemberHealth | undefined): 
 /** Lists the connections to a member's client ports, or all of them if its URLs are redacted. */
 function connectionsCommand(member: MemberHealth | undefined): string {
   const urls = (member?.clientUrls ?? []).filter((url) => URL.canParse(url));
-  const ports = new Set(urls.map((url) => new URL(url).port).filter((port) => port !== ""));
+  const ports = new KeyedSet(urls.map((url) => new URL(url).port).filter((port) => port !== ""));
   const filter = [...ports].map((port) => `sport = :${port}`).join(" or ");
   return filter === "" ? "ss -tn" : `ss -tn '${filter}'`;
 }

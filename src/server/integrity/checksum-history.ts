@@ -3,6 +3,7 @@
 // members be compared even if one is a few seconds ahead or behind.
 
 import { assert } from "../../base/assert.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import type { State } from "../../state/state.ts";
 
 /** The state after applying the entry at `index`. */
@@ -94,14 +95,14 @@ export function selectComparable(
   const byIndex = new Map<number, Map<bigint, ChecksumSample>>();
   for (const [id, samples] of samplesByMember) {
     for (const sample of samples) {
-      const atIndex = byIndex.get(sample.index) ?? new Map<bigint, ChecksumSample>();
+      const atIndex = byIndex.get(sample.index) ?? new KeyedMap<bigint, ChecksumSample>();
       byIndex.set(sample.index, atIndex.set(id, sample));
     }
   }
   const candidates = [...byIndex]
     .map(([index, samples]) => ({ index, samples }))
     .sort((a, b) => b.samples.size - a.samples.size || b.index - a.index);
-  const [best = { index: 0, samples: new Map() }] = candidates;
+  const [best = { index: 0, samples: new KeyedMap() }] = candidates;
   return candidates.find((other) => other.index >= best.index && hasMismatch(other)) ?? best;
 }
 

@@ -23,6 +23,7 @@
 
 import type { CorruptionError } from "../../base/corruption-error.ts";
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
+import { KeyedMap, KeyedSet } from "../../base/keyed-map.ts";
 import { maxOf } from "../../base/lists.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network } from "../../io/io.ts";
@@ -130,11 +131,11 @@ export class ConsistencyCheck {
   /** The earliest time for the next HashKV comparison with etcd members. */
   #hashesDueAtMs = 0;
   /** Addresses at which a member of another cluster has responded. */
-  readonly #foreignUrls = new Set<string>();
+  readonly #foreignUrls = new KeyedSet<string>();
   /** The members that have needed a snapshot during the current dispute. */
-  readonly #withheldFrom = new Set<bigint>();
+  readonly #withheldFrom = new KeyedSet<bigint>();
   /** By peer, whether its latest response had comparable checksums. Absent until it responds. */
-  readonly #hasChecksums = new Map<bigint, boolean>();
+  readonly #hasChecksums = new KeyedMap<bigint, boolean>();
   readonly #checksumDetector: DivergenceDetector;
   readonly #hashKvDetector: DivergenceDetector;
 
@@ -230,7 +231,7 @@ export class ConsistencyCheck {
     const relevant = decided.length > 0 ? decided : findings;
     return {
       samples: round.samples,
-      suspects: new Set(relevant.flatMap(({ suspects }) => suspects)),
+      suspects: new KeyedSet(relevant.flatMap(({ suspects }) => suspects)),
       isDecided: decided.length > 0,
     };
   }
@@ -244,7 +245,7 @@ export class ConsistencyCheck {
     const { peers, local } = yield* this.#compareChecksums(ON_DEMAND);
     const { memberId, provenance } = this.#deps;
     const isLocalCopy = provenance.copies.includes(memberId);
-    const results = new Map<bigint, "same" | "different" | "unable">();
+    const results = new KeyedMap<bigint, "same" | "different" | "unable">();
     for (const { member, samples = [], copies } of peers) {
       const [common] = samples
         .filter(({ index }) => index >= minIndex && local.some((own) => own.index === index))
@@ -390,12 +391,14 @@ export class ConsistencyCheck {
     // On a busy cluster, the peers may respond before they have this member's later samples.
     const before = this.#localSamples([]);
     const peers = yield* this.#probe(options);
-    const samplesByMember = new Map(peers.map(({ member, samples = [] }) => [member.id, samples]));
+    const samplesByMember = new KeyedMap(
+      peers.map(({ member, samples = [] }) => [member.id, samples]),
+    );
     const indexes = [...samplesByMember.values()].flat().map(({ index }) => index);
     const local = [...before, ...this.#localSamples(indexes)];
     samplesByMember.set(this.#deps.memberId, local);
     const { index, samples } = selectComparable(samplesByMember);
-    const digests = new Map<bigint, string>();
+    const digests = new KeyedMap<bigint, string>();
     for (const [id, { fingerprint, revision }] of samples) {
       digests.set(id, `${checksumText(fingerprint)} at revision ${revision}`);
     }
@@ -416,10 +419,11 @@ export class ConsistencyCheck {
 
   #standingOf(peers: readonly PeerChecksums[]): Standing {
     const { memberId, provenance } = this.#deps;
-    const idsOf = (list: readonly PeerChecksums[]) => new Set(list.map(({ member }) => member.id));
+    const idsOf = (list: readonly PeerChecksums[]) =>
+      new KeyedSet(list.map(({ member }) => member.id));
     const quarantined = peers.filter(({ isQuarantined }) => isQuarantined);
     return {
-      copies: new Set([provenance, ...peers].flatMap(({ copies }) => copies)),
+      copies: new KeyedSet([provenance, ...peers].flatMap(({ copies }) => copies)),
       quarantined: idsOf(quarantined),
       conceded: idsOf(quarantined.filter(({ disputedBy }) => !disputedBy.includes(memberId))),
     };

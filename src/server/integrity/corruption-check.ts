@@ -19,6 +19,7 @@
 //   cannot see how far a peer's compaction has progressed. So we do not compare an empty store that
 //   has been compacted.
 
+import { KeyedMap } from "../../base/keyed-map.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network, PeerResponse } from "../../io/io.ts";
 import { repeat } from "../../io/supervise.ts";
@@ -159,7 +160,7 @@ export class CorruptionCheck {
     if (local instanceof Error) return undefined;
     const peers = yield* this.#fetchHashes(local.revision, yield* this.#awaitPeersCaughtUp());
     if ((yield* attempt(awaitReadBarrier(readyOrWait))) instanceof Error) return undefined;
-    const digests = new Map([[memberId, checksumText(local.hash)]]);
+    const digests = new KeyedMap([[memberId, checksumText(local.hash)]]);
     for (const { id, response } of peers) {
       // At this point, replication lag cannot explain a peer that is behind or ahead, so either
       // counts as a mismatch. Before it responded, the peer had applied every entry that this

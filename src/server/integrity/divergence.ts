@@ -18,6 +18,7 @@
 // While a member runs etcd, every finding is only logged and reported.
 
 import { CorruptionError } from "../../base/corruption-error.ts";
+import { KeyedSet } from "../../base/keyed-map.ts";
 import type { Logger } from "../../base/log.ts";
 import { quorumOf } from "../../raft/quorum.ts";
 import { idText, type Members } from "../../state/members.ts";
@@ -122,7 +123,7 @@ export class DivergenceDetector {
 /** Returns undefined if all compared members agree. */
 export function evaluate(comparison: Comparison, voters: readonly bigint[]): Finding | undefined {
   const { digests, quarantined } = comparison;
-  const distinct = [...new Set(digests.values())];
+  const distinct = [...new KeyedSet(digests.values())];
   if (distinct.length <= 1) return undefined;
   const compared = [...digests.keys()].sort();
   const majority = majorityDigest(comparison, voters);
@@ -153,10 +154,10 @@ export function unanimousDigest(
   { digests, quarantined }: Comparison,
   voters: readonly bigint[],
 ): string | undefined {
-  const distinct = new Set(
-    voters.filter((id) => !quarantined.has(id)).map((id) => digests.get(id)),
-  );
-  return distinct.size === 1 ? [...distinct][0] : undefined;
+  const [first, ...others] = voters
+    .filter((id) => !quarantined.has(id))
+    .map((id) => digests.get(id));
+  return others.every((digest) => digest === first) ? first : undefined;
 }
 
 function countWith(digest: string, digests: Digests["digests"], ids: readonly bigint[]): number {

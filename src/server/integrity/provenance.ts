@@ -30,6 +30,7 @@
 // snapshots too.
 
 import { assert } from "../../base/assert.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import { type SupervisorDeps, supervise } from "../../io/supervise.ts";
 import { fromSync, type Task } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
@@ -61,8 +62,8 @@ export class Provenance {
     const { records, raft, memberId } = deps;
     this.#deps = deps;
     const stored = records.read(Records.provenance);
-    this.#copies = new Map(stored?.copies);
-    this.#disputes = new Map(stored?.disputes);
+    this.#copies = new KeyedMap(stored?.copies);
+    this.#disputes = new KeyedMap(stored?.disputes);
     this.#isLost = stored?.isLost ?? false;
     // The corrupted file may have recorded a dispute at any index. This member therefore counts as
     // an unverified copy as of its last entry, so that a comparison at an earlier index cannot

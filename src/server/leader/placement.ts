@@ -16,6 +16,7 @@
 // A leader whose WAL is hung sends no heartbeats, so Raft replaces it without help. Here, a
 // hung disk means that the database has stopped, although the WAL works.
 
+import { KeyedMap, KeyedSet } from "../../base/keyed-map.ts";
 import { attemptRpc, type Task } from "../../io/task.ts";
 import { quorumOf } from "../../raft/quorum.ts";
 import { idText } from "../../state/members.ts";
@@ -143,7 +144,7 @@ export class LeaderPlacement {
       // etcd does not say why it transfers leadership, so assume that an operator has asked for it.
       this.holdLeadership();
     } else if (this.#preferenceFor(previousId) < 0) {
-      this.#probation = { sinceMs: clock.monotonicMs(), unhungIds: new Set() };
+      this.#probation = { sinceMs: clock.monotonicMs(), unhungIds: new KeyedSet() };
     }
   }
 
@@ -287,7 +288,7 @@ export class LeaderPlacement {
     const leader = ranked.find(({ id }) => id === memberId);
     if (leader === undefined || (leader.isDiskHung && raft.isWriteOverdue)) return undefined;
 
-    const readyMs = new Map<bigint, number>();
+    const readyMs = new KeyedMap<bigint, number>();
     for (const { id, data } of ranked) {
       const connectedAtMs = network.activeSinceMs(id);
       if (id === memberId || connectedAtMs === undefined) continue;

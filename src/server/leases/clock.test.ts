@@ -4,6 +4,7 @@ import { AppliedState } from "../../../test/model/applied-state.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { GeneratorJob } from "../../base/job.ts";
 import { silentLogger } from "../../base/log.ts";
+import { byChosenId } from "../../base/sharded-map.ts";
 import { TaskScope } from "../../io/task.ts";
 import { NO_USER } from "../../state/auth/permissions.ts";
 import { ApplyOutcome } from "../../state/outcome.ts";
@@ -162,7 +163,7 @@ test("a new leader starts lease timers incrementally and staggers their expiry",
   const { state } = new AppliedState();
   const count = 10_000;
   for (let id = 1; id <= count; id++) state.leases.grant(BigInt(id), 60);
-  const timers = new LeaseTimers();
+  const timers = new LeaseTimers(byChosenId({ low: 1, high: 2 }));
   const perSecond = new Map<number, number>();
   let added = 0;
   const starter = new LeaseTimerStarter(state.leases, timers, 1000, (timer: LeaseTimer) => {

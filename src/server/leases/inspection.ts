@@ -6,6 +6,7 @@
 // renewal, or if every member has been recording since then.
 
 import type { Steps } from "../../base/job.ts";
+import { KeyedMap, KeyedSet } from "../../base/keyed-map.ts";
 import { latin1 } from "../../base/latin1.ts";
 import { minOf } from "../../base/lists.ts";
 import { TopList } from "../../base/top-list.ts";
@@ -148,7 +149,9 @@ function infoOf({ lease: { id, ttl }, keyCount, keys }: Match): LeaseInfo {
 
 /** Returns the IDs to ask the members about. */
 export function selectedIds({ leases, contenders }: Selection): bigint[] {
-  return [...new Set([...leases, ...contenders.map(({ lease }) => lease!)].map(({ id }) => id))];
+  return [
+    ...new KeyedSet([...leases, ...contenders.map(({ lease }) => lease!)].map(({ id }) => id)),
+  ];
 }
 
 /** `errors` has one element for each member that is missing from `reports`. */
@@ -159,7 +162,7 @@ export function* addReports(
 ): Steps<LeasesResponseInit> {
   const recordedMs = minOf(reports.map((report) => report.recordedMs));
   const completeMs = errors.length === 0 ? recordedMs : -1;
-  const live = new Map<bigint, LeaseObservation[]>();
+  const live = new KeyedMap<bigint, LeaseObservation[]>();
   // An ID can be granted again, so an ended lease is identified by its revision.
   const ended = new Map<number, LeaseObservation[]>();
   for (const seen of reports.flatMap(({ observations }) => observations)) {

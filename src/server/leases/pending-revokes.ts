@@ -4,6 +4,7 @@
 // already have applied and acknowledged a revoke, after which a renewal of that lease must fail
 // (etcd #20615). Each unapplied entry is read at most once, and only if a renewal arrives.
 
+import { KeyedMap } from "../../base/keyed-map.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { EntryType } from "../../raft/ready.ts";
 import type { State } from "../../state/state.ts";
@@ -17,7 +18,7 @@ export class PendingRevokes {
   readonly #raft: Pick<Raft, "commit" | "entryAt">;
   readonly #state: Pick<State, "appliedIndex">;
   /** The log index of each lease's last revoke, in ascending order. */
-  readonly #indexById = new Map<bigint, number>();
+  readonly #indexById = new KeyedMap<bigint, number>();
   #scannedIndex = 0;
 
   constructor(raft: Pick<Raft, "commit" | "entryAt">, state: Pick<State, "appliedIndex">) {

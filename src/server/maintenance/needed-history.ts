@@ -11,6 +11,7 @@
 // If a peer was only paused, its watchers still receive every event, because it applies the
 // compaction later.
 
+import { KeyedMap } from "../../base/keyed-map.ts";
 import type { Clock } from "../../io/io.ts";
 import { PeerError, type PeerErrorKind } from "../../io/peer-error.ts";
 import { all, type Task } from "../../io/task.ts";
@@ -49,7 +50,7 @@ export class NeededHistory {
    */
   readonly #periods = [{ startMs: Number.NEGATIVE_INFINITY, startRevision: 0, revision: 0 }];
   /** When each unreachable peer first failed to respond. */
-  readonly #unreachableSinceMs = new Map<bigint, number>();
+  readonly #unreachableSinceMs = new KeyedMap<bigint, number>();
 
   constructor(deps: NeededHistoryDeps) {
     this.#deps = deps;

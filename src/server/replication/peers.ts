@@ -6,6 +6,7 @@
 //           ─ request ──► member/peer-requests.ts
 
 import { ETCD_VERSION, MIN_PEER_VERSION } from "../../base/etcd-version.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import type { Logger } from "../../base/log.ts";
 import type {
   Clock,
@@ -71,11 +72,11 @@ export class Peers implements PeerHandlers {
   readonly #raft: Raft;
   readonly #members: Members;
   /** The members that the transport knows, with their URLs. */
-  readonly #peerUrls = new Map<bigint, readonly string[]>();
+  readonly #peerUrls = new KeyedMap<bigint, readonly string[]>();
   /** The version that each of those members ran when it last connected. */
-  readonly #versions = new Map<bigint, string>();
+  readonly #versions = new KeyedMap<bigint, string>();
   /** When the last heartbeat to each member was sent. */
-  readonly #lastHeartbeatMs = new Map<bigint, number>();
+  readonly #lastHeartbeatMs = new KeyedMap<bigint, number>();
   readonly #heldProposals: HeldProposals;
   /** True once this member has left Raft, because it is shutting down or was removed. */
   #isStopped = false;

@@ -11,6 +11,7 @@
 
 import { assert } from "../../base/assert.ts";
 import { formatDurationMs } from "../../base/duration-text.ts";
+import { KeyedSet } from "../../base/keyed-map.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Random } from "../../io/io.ts";
 import { type Task, waitFor } from "../../io/task.ts";
@@ -187,7 +188,7 @@ export class Reads implements ReadBarrier {
     this.#round = {
       startedAtMs: nowMs,
       waiters: this.#nextRoundWaiters,
-      requestIds: new Set(),
+      requestIds: new KeyedSet(),
       lastSentMs: nowMs,
     };
     this.#nextRoundWaiters = [];

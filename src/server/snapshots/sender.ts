@@ -12,6 +12,7 @@
 //   MsgSnap ─► check the source ─► openSnapshot ─► network.sendSnapshot ─► raft.reportSnapshot
 
 import { assert } from "../../base/assert.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Network, SnapshotSource } from "../../io/io.ts";
 import { attempt, Condition, race, type Task, type TaskScope, waitFor } from "../../io/task.ts";
@@ -62,7 +63,7 @@ type TransferResult = "sent" | "failed" | "superseded";
 export class SnapshotSender {
   readonly #deps: SnapshotSenderDeps;
   /** The databases being sent, by recipient. */
-  readonly #outgoing = new Map<bigint, BackendSnapshot>();
+  readonly #outgoing = new KeyedMap<bigint, BackendSnapshot>();
   /** The transfers in progress, including those that are still being prepared. */
   readonly #inFlight = new Set<Message>();
   /** The index of the last configuration change. */

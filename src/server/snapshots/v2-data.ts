@@ -4,6 +4,7 @@
 // etcd 3.6, it fails at startup if it finds any. The keys are not in the database, only in the
 // newest `.snap` file and in the log entries after it.
 
+import { KeyedSet } from "../../base/keyed-map.ts";
 import type { Logger } from "../../base/log.ts";
 import { listV2Keys } from "../../storage/snapshot/v2-store.ts";
 import type { WalEntry } from "../../storage/wal/record.ts";
@@ -54,7 +55,7 @@ export function checkV2Keys(
  * result can include keys that no longer exist.
  */
 export function findV2Keys(dump: Uint8Array | undefined, entries: readonly WalEntry[]): string[] {
-  const paths = new Set(dump === undefined ? [] : listV2Keys(dump));
+  const paths = new KeyedSet(dump === undefined ? [] : listV2Keys(dump));
   for (const { type, data } of entries) {
     const request = type === EntryType.EntryNormal ? decodeLegacyRequest(data) : undefined;
     if (request === undefined) continue;

@@ -19,6 +19,7 @@
 // snapshot, which is logged, counted and reported in `status`.
 
 import { assert } from "../../base/assert.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Disk } from "../../io/io.ts";
 import type { TimeSlice } from "../../io/job-queue.ts";
@@ -62,7 +63,7 @@ const FEED_IDLE_MS = 10_000;
 /** Between two snapshots, what the followers need changes slowly. */
 const TICKS_PER_RELEASE = 10;
 
-const NO_FOLLOWERS: RaftStatus["progress"] = new Map();
+const NO_FOLLOWERS: RaftStatus["progress"] = new KeyedMap();
 
 interface WalCatchUpDeps {
   readonly clock: Clock;
@@ -103,9 +104,9 @@ export class WalCatchUp implements CompactedLog {
   /** This leader's followers need the WAL from this index on. 0 if none of them does. */
   neededIndex = 0;
   readonly #deps: WalCatchUpDeps;
-  readonly #feeds = new Map<bigint, Feed>();
+  readonly #feeds = new KeyedMap<bigint, Feed>();
   /** The number of snapshots sent to each follower since it last caught up. */
-  readonly #snapshotCounts = new Map<bigint, number>();
+  readonly #snapshotCounts = new KeyedMap<bigint, number>();
   /** The newest snapshot record. The member itself does not need the WAL before it. */
   #snapshotIndex: number;
   #tickCount = 0;

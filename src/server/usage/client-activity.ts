@@ -5,6 +5,7 @@
 // are counted only on demand.
 
 import type { Steps } from "../../base/job.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import { TopList } from "../../base/top-list.ts";
 import type { Clock } from "../../io/io.ts";
@@ -82,7 +83,7 @@ export class ClientActivity {
   readonly #clock: Pick<Clock, "wallMs">;
   readonly #slowMs: number;
   /** In LRU order, least recent first. */
-  readonly #costly = new Map<string, CostlyRequest>();
+  readonly #costly = new KeyedMap<string, CostlyRequest>();
 
   /** A request is slow if it takes longer than `slowMs`. */
   constructor(clients: ClientTable, clock: Pick<Clock, "wallMs">, slowMs: number) {
@@ -185,7 +186,7 @@ function addWatches(total: ClientWatches, row: ClientWatches): void {
 
 /** Adds up rows by client, for one report. */
 class ClientGroups<Row extends { client: ClientSelector | undefined }> {
-  readonly #rows = new Map<string, Row>();
+  readonly #rows = new KeyedMap<string, Row>();
   readonly #newRow: () => Row;
   readonly #merge: (total: Row, row: Row) => void;
   #others: Row | undefined;

@@ -17,6 +17,7 @@
 // never be kept here (see admission/rate-limiter.ts).
 
 import { assert } from "../../base/assert.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import { maxOf } from "../../base/lists.ts";
 import type { ClientReads, ClientSelector } from "../../wire/generated/messages/quorate.ts";
 import type { ClientInfo } from "../../wire/rpc.ts";
@@ -89,7 +90,7 @@ export class ClientTable {
   writtenBytes = 0;
   rejectedWrites = 0;
   readonly #maxClients: number;
-  readonly #rows = new Map<string, ClientRow>();
+  readonly #rows = new KeyedMap<string, ClientRow>();
   #writerCount = 0;
   #readerCount = 0;
   /**

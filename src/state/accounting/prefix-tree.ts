@@ -10,8 +10,10 @@
 // its parent becomes *closed*: a closed node creates no new children, and instead counts the keys
 // of any subdirectory that has no node. When such a key is removed, it is subtracted from the same
 // closed node, so all sums stay exact. A closed node reopens once it is empty.
+
 import { assert } from "../../base/assert.ts";
 import { Heap } from "../../base/heap.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import { latin1, writeLatin1 } from "../../base/latin1.ts";
 import { pushAll } from "../../base/lists.ts";
 
@@ -110,7 +112,7 @@ export class PrefixTree {
       // Extend the array to this ID, without overwriting children that were already added.
       this.#children[id] ??= undefined;
       if (id === ROOT || unused.has(id)) continue;
-      (this.#children[parents[id]!] ??= new Map()).set(names[id]!, id);
+      (this.#children[parents[id]!] ??= new KeyedMap()).set(names[id]!, id);
     }
   }
 
@@ -261,7 +263,7 @@ export class PrefixTree {
     this.#closed[id] = 0;
     this.#children[id] = undefined;
     this.#count++;
-    const siblings = (this.#children[parent] ??= new Map());
+    const siblings = (this.#children[parent] ??= new KeyedMap());
     siblings.set(this.#names[id]!, id);
     return id;
   }

@@ -6,7 +6,7 @@ import { Job } from "../../base/job.ts";
 import { silentLogger } from "../../base/log.ts";
 import { AuthKey, Bucket } from "../../storage/schema.ts";
 import { Errors } from "../../wire/errors.ts";
-import { PermissionType } from "../../wire/generated/messages/auth.ts";
+import { encodeUser, PermissionType } from "../../wire/generated/messages/auth.ts";
 import { encodeInternalAuthenticateRequest } from "../../wire/generated/messages/raft-internal.ts";
 import {
   encodeAuthRoleAddRequest,
@@ -271,4 +271,29 @@ test("the state's checksum covers permissions and the auth revision, but not pas
   assert.equal(checksumOf("bbbb", "r a"), checksum);
   assert.notEqual(checksumOf("aaaa", "rw a"), checksum);
   assert.notEqual(checksumOf("aaaa", "r a", "r a"), checksum);
+});
+
+test("a name with a byte order mark is another name, even after a restart", () => {
+  const s = new AuthFixture();
+  for (const name of ["root", "\ufeffroot"]) {
+    s.apply(RequestField.AuthUserAdd, encodeAuthUserAddRequest(named(name)));
+    s.apply(RequestField.AuthRoleAdd, encodeAuthRoleAddRequest(named(name)));
+    s.grantRole(name, name);
+  }
+  const { authStore } = s.restarted().state;
+  for (const name of ["root", "\ufeffroot"]) assert.deepEqual(authStore.user(name)!.roles, [name]);
+  assert.deepEqual(authStore.roleNames, ["root", "\ufeffroot"]);
+});
+
+test("names from etcd 3.5 that are not UTF-8 keep their bytes, and match no valid name", () => {
+  const s = new AuthFixture();
+  const name = Uint8Array.of(0x6d, 0xfc);
+  const stored = (...roles: Uint8Array[]) => encodeUser({ name, roles });
+  s.apply(RequestField.AuthRoleAdd, encodeAuthRoleAddRequest(named("r")));
+  s.store.put(Bucket.authUsers, name, stored(bytes("r"), Uint8Array.of(0xfc)));
+  const authStore = new AuthStore(s.store);
+  for (const _ of authStore.restore());
+  assert.equal(authStore.user("m\ufffd"), undefined);
+  Job.runSync(authStore.deleteRole("r") as Job);
+  assert.equal(hex(s.store.get(Bucket.authUsers, name)), hex(stored(Uint8Array.of(0xfc))));
 });

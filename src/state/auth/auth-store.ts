@@ -13,8 +13,10 @@
 
 import { createHash } from "node:crypto";
 import { encodeBase64, hashSync } from "bcryptjs";
+import { bytesOf, byteText } from "../../base/byte-text.ts";
 import { crc32c } from "../../base/crc32c.ts";
 import { GeneratorJob, type Job, type Steps } from "../../base/job.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import { type Logger, silentLogger } from "../../base/log.ts";
 import { compareUtf8 } from "../../base/utf8-order.ts";
 import { AuthKey, Bucket, readUint64, uint64Bytes } from "../../storage/schema.ts";
@@ -24,7 +26,7 @@ import {
   encodeUser,
   type Permission,
   PermissionType,
-  type User,
+  type User as StoredUser,
 } from "../../wire/generated/messages/auth.ts";
 import type {
   AuthRoleRevokePermissionRequest,
@@ -52,6 +54,8 @@ export const NO_PASSWORD_USER_ERROR: RpcError = new RpcError(
   "auth: authentication failed, password was given for no password user",
 );
 
+type User = Omit<StoredUser, "roles"> & { readonly roles: readonly string[] };
+
 /** Notified of changes that affect tokens, cached passwords or open streams. */
 export interface AuthStoreListener {
   /** The user was deleted or has a new password. */
@@ -76,8 +80,6 @@ const ROLE_COST_US = 1.25;
 /** The names of the permission types, indexed by enum value. */
 const PERMISSION_NAMES = Object.keys(PermissionType);
 
-const encoder = new TextEncoder();
-const decoder = new TextDecoder();
 const OFF = new Uint8Array([0]);
 const ON = new Uint8Array([1]);
 const NO_PASSWORD = new Uint8Array(0);
@@ -94,8 +96,8 @@ export class AuthStore {
 
   readonly #records: AuthRecords;
   readonly #log: Logger;
-  #users = new Map<string, User>();
-  #roles = new Map<string, Role>();
+  #users = new KeyedMap<string, User>();
+  #roles = new KeyedMap<string, Role>();
   /** The sum of `userChecksum` and `roleChecksum` over all users and roles, modulo 2^32. */
   #grantsChecksum = 0;
 
@@ -108,10 +110,10 @@ export class AuthStore {
   /** Loads all users and roles from `records`. Call `finishRestore` afterward. */
   *restore(records: Pick<AuthRecords, "get" | "forEach"> = this.#records): Steps {
     yield* visitEntries(records, Bucket.authUsers, (key, value) => {
-      this.#setUser(decoder.decode(key), decodeUser(value));
+      this.#setUser(byteText(key), parseUser(value));
     });
     yield* visitEntries(records, Bucket.authRoles, (key, value) => {
-      this.#setRole(decoder.decode(key), decodeRole(value));
+      this.#setRole(byteText(key), decodeRole(value));
     });
     this.isEnabled = records.get(Bucket.auth, AuthKey.enabled)?.[0] === 1;
     const revision = records.get(Bucket.auth, AuthKey.revision);
@@ -206,7 +208,7 @@ export class AuthStore {
     if (this.#users.has(name)) return Errors.UserAlreadyExist;
     const password = options.noPassword ? NO_PASSWORD : decodePasswordHash(request);
     if (password === undefined) return NO_PASSWORD_USER_ERROR;
-    this.#saveUser(name, { name: encoder.encode(name), password, roles: [], options });
+    this.#saveUser(name, { name: bytesOf(name), password, roles: [], options });
     this.#incrementRevision();
     this.#log.info("added a user", { "user-name": name });
     return null;
@@ -217,7 +219,7 @@ export class AuthStore {
     const user = this.#users.get(name);
     if (user === undefined) return Errors.UserNotFound;
     this.#setUser(name, undefined);
-    this.#records.delete(Bucket.authUsers, encoder.encode(name));
+    this.#records.delete(Bucket.authUsers, bytesOf(name));
     this.#incrementRevision();
     this.listener?.permissionsReduced();
     this.listener?.userChanged(name);
@@ -276,7 +278,7 @@ export class AuthStore {
     const error = checkName(name);
     if (error !== null) return error;
     if (this.#roles.has(name)) return Errors.RoleAlreadyExist;
-    this.#saveRole(name, new Role(encoder.encode(name), []));
+    this.#saveRole(name, new Role(bytesOf(name), []));
     this.#incrementRevision();
     this.#log.info("created a role", { "role-name": name });
     return null;
@@ -295,7 +297,7 @@ export class AuthStore {
       yield (1 + user.roles.length) * ROLE_COST_US;
     }
     this.#setRole(name, undefined);
-    this.#records.delete(Bucket.authRoles, encoder.encode(name));
+    this.#records.delete(Bucket.authRoles, bytesOf(name));
     this.#incrementRevision();
     this.listener?.permissionsReduced();
     this.#log.info("deleted a role", { "role-name": name });
@@ -339,8 +341,8 @@ export class AuthStore {
 
   /** Persists the user and caches a copy, because `user` may contain views into the log entry. */
   #saveUser(name: string, user: User): void {
-    const bytes = encodeUser(user);
-    this.#setUser(name, decodeUser(bytes));
+    const bytes = encodeUser({ ...user, roles: user.roles.map(bytesOf) });
+    this.#setUser(name, parseUser(bytes));
     this.#records.put(Bucket.authUsers, user.name, bytes);
   }
 
@@ -370,9 +372,16 @@ export class AuthStore {
   }
 }
 
+function parseUser(bytes: Uint8Array): User {
+  const stored = decodeUser(bytes);
+  return { ...stored, roles: stored.roles.map(byteText) };
+}
+
 /** Omits the password, which each member of etcd 3.4 hashed with its own salt. */
 function userChecksum(user: User | undefined): number {
-  return user === undefined ? 0 : crc32c(encodeUser({ name: user.name, roles: user.roles }));
+  return user === undefined
+    ? 0
+    : crc32c(encodeUser({ name: user.name, roles: user.roles.map(bytesOf) }));
 }
 
 /** Ignores the order of the permissions, which depends on the Go release that sorted them. */
@@ -387,11 +396,11 @@ function roleChecksum(role: Role | undefined): number {
 
 /** Returns an error if the user or role name is too long, otherwise null. */
 export function checkName(name: string): RpcError | null {
-  return encoder.encode(name).length > MAX_NAME_BYTES ? Errors.RequestTooLarge : null;
+  return bytesOf(name).length > MAX_NAME_BYTES ? Errors.RequestTooLarge : null;
 }
 
 function rangeFields({ key, rangeEnd }: Pick<Permission, "key" | "rangeEnd">) {
-  return { key: decoder.decode(key), "range-end": decoder.decode(rangeEnd) };
+  return { key: Buffer.from(key).toString(), "range-end": Buffer.from(rangeEnd).toString() };
 }
 
 function withoutRole(user: User, role: string): User {
@@ -410,7 +419,7 @@ const BASE64 = /^[A-Za-z0-9+/]*={0,2}$/;
 function decodePasswordHash(request: AuthUserChangePasswordRequest): Uint8Array | undefined {
   if (request.password !== "" && request.hashedPassword === "") {
     const salt = encodeBase64(createHash("sha256").update(request.name).digest(), 16);
-    return encoder.encode(hashSync(request.password, `$2a$10$${salt}`));
+    return bytesOf(hashSync(request.password, `$2a$10$${salt}`));
   }
   const text = request.hashedPassword.replace(/[\r\n]/g, "");
   if (text.length % 4 !== 0 || !BASE64.test(text)) return undefined;

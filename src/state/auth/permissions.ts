@@ -3,6 +3,7 @@
 // from their roles and cached until any user or role changes.
 
 import type { Steps } from "../../base/job.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import { latin1 } from "../../base/latin1.ts";
 import { Errors } from "../../wire/errors.ts";
 import { RpcError } from "../../wire/status.ts";
@@ -30,7 +31,7 @@ class UserPermissions {
 
 export class PermissionChecker {
   readonly #authStore: AuthStore;
-  #byUser = new Map<string, UserPermissions>();
+  #byUser = new KeyedMap<string, UserPermissions>();
   /** The `authStore.generation` (a count of permission changes) for which `#byUser` is valid. */
   #generation = -1;
   readonly #leasePermissions: LeasePermissions;
@@ -94,7 +95,7 @@ export class PermissionChecker {
     if (authRevision < authStore.revision) return Errors.AuthOldRevision;
     if (this.#generation !== authStore.generation) {
       this.#generation = authStore.generation;
-      this.#byUser = new Map();
+      this.#byUser = new KeyedMap();
     }
     let permissions = this.#byUser.get(username);
     if (permissions === undefined) {
@@ -248,7 +249,7 @@ class LeasePermissions {
       checks.generation !== generation ||
       checks.users.size > MAX_CACHED_USERS
     ) {
-      checks = { generation, users: new Map() };
+      checks = { generation, users: new KeyedMap() };
       this.#checks.set(lease, checks);
     }
     let cached = checks.users.get(username);

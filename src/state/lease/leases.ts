@@ -15,7 +15,8 @@ import { assert } from "../../base/assert.ts";
 import { crc32c } from "../../base/crc32c.ts";
 import { sortIndexes } from "../../base/incremental-sort.ts";
 import { STEP_US, type Steps } from "../../base/job.ts";
-import { ShardedMap } from "../../base/sharded-map.ts";
+import type { HashKey } from "../../base/keyed-hash.ts";
+import { BY_INDEX, byChosenId, ShardedMap, type Sharding } from "../../base/sharded-map.ts";
 import {
   Bucket,
   MetaKey,
@@ -82,15 +83,19 @@ export class Leases implements LeaseAttachments {
   checksum = 0;
 
   readonly epoch: LeaseEpoch;
+  /** For tables by lease ID. */
+  readonly sharding: Sharding<bigint>;
   readonly #records: RecordStore;
   readonly #minTtl: number;
-  #leases = new ShardedMap<bigint, Lease>();
+  #leases: ShardedMap<bigint, Lease>;
   /** The lease in each key's newest record, or only its ID if the lease was missing. */
-  #leaseOf = new ShardedMap<number, Lease | Pick<Lease, "id">>();
+  #leaseOf = new ShardedMap<number, Lease | Pick<Lease, "id">>(BY_INDEX);
   #nonEmptyCount = 0;
 
   /** `minTtl` is the shortest time to live in seconds. */
-  constructor(records: RecordStore, minTtl: number) {
+  constructor(records: RecordStore, minTtl: number, hashKey: HashKey) {
+    this.sharding = byChosenId(hashKey);
+    this.#leases = new ShardedMap(this.sharding);
     this.epoch = new LeaseEpoch(records);
     this.#records = records;
     this.#minTtl = minTtl;
@@ -251,7 +256,7 @@ function newLease(id: bigint, ttl: number): Lease {
     ttl,
     remainingTtl: 0,
     checkpointEpoch: 0,
-    keySlots: new ShardedMap(),
+    keySlots: new ShardedMap(BY_INDEX),
     totalAttachments: 0,
     lastAttached: [],
     lastServed: null,

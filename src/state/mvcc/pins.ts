@@ -5,13 +5,14 @@
 // waits for pins of any revision, so it holds back new readers with `isDraining`.
 
 import { assert } from "../../base/assert.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import type { RangeSource } from "./mvcc.ts";
 
 /** Pinning this value blocks every compaction, because it is below all revisions. */
 export const ALL_REVISIONS = -1;
 
 export class RevisionPins {
-  readonly #counts = new Map<number, number>();
+  readonly #counts = new KeyedMap<number, number>();
   count = 0;
   /** Callbacks that abort long-running readers, with the revision that each reader has pinned. */
   readonly abortCallbacks: Map<() => void, number> = new Map();

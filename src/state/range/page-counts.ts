@@ -3,6 +3,7 @@
 // leaves the count for the request that continues after its last key. It never changes, because
 // that request names the same revision.
 
+import { KeyedMap } from "../../base/keyed-map.ts";
 import type { KeyIndex } from "../mvcc/key-index.ts";
 
 /** The number of counts to keep. A list whose count was evicted scans once more. */
@@ -25,7 +26,7 @@ function idOf({ revision, startKey, endKey = "" }: RangeAtRevision): string {
 export function rememberCount(index: KeyIndex, range: RangeAtRevision, count: number): void {
   const id = idOf(range);
   if (id.length > MAX_ID_LENGTH) return;
-  const counts = countsByIndex.get(index) ?? new Map<string, number>();
+  const counts = countsByIndex.get(index) ?? new KeyedMap<string, number>();
   countsByIndex.set(index, counts);
   if (counts.size === MAX_COUNTS) counts.delete(counts.keys().next().value!);
   counts.set(id, count);

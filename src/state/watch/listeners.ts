@@ -4,6 +4,7 @@
 // their keys.
 
 import { IntervalTree } from "../../base/interval-tree.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 
 export interface KeyEvent {
   readonly key: string;
@@ -41,7 +42,7 @@ interface Notification {
 }
 
 export class KeyListeners {
-  readonly #exact = new Map<string, Set<KeyListener>>();
+  readonly #exact = new KeyedMap<string, Set<KeyListener>>();
   readonly #ranges = new IntervalTree<Set<KeyListener>>();
   /** A scratch array that `enqueue` reuses. */
   readonly #found: Set<KeyListener>[] = [];

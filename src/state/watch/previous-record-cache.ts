@@ -2,6 +2,8 @@
 // walk the key's history from the newest revision, so catching up on n revisions of one key would
 // be O(n²).
 
+import { KeyedMap } from "../../base/keyed-map.ts";
+
 export interface RecordView {
   readonly bytes: Uint8Array;
   readonly start: number;
@@ -22,7 +24,7 @@ const MAX_CACHED_KEYS = 4096;
 const MAX_RETAINED_BYTES = 16 * 1024 * 1024;
 
 export class PreviousRecordCache {
-  readonly #entries = new Map<string, CacheEntry>();
+  readonly #entries = new KeyedMap<string, CacheEntry>();
   #throughRevision = 0;
   /** The total size of the buffers that cached records refer to. */
   #retainedBytes = 0;

@@ -6,6 +6,7 @@
 
 import { assert } from "../../base/assert.ts";
 import { IntervalTree } from "../../base/interval-tree.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import { EVENT_FLAGS, type Watcher, WatchFlag } from "./watcher.ts";
 
 /** A group releases its `pending` array after a delivery if the array exceeds this length. */
@@ -79,7 +80,7 @@ export class WatcherGroup {
 
 export class WatcherIndex {
   count = 0;
-  readonly #exact = new Map<string, WatcherGroup>();
+  readonly #exact = new KeyedMap<string, WatcherGroup>();
   readonly #ranges = new IntervalTree<WatcherGroup>();
 
   /** Adds a watcher that receives no events before `startRevision`. */

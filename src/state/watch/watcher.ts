@@ -1,6 +1,7 @@
 // Watchers, watch streams and their limits. A watcher tracks its own next revision only while it is
 // catching up (unsynced) or waiting for a future revision. All synced watchers share one position.
 
+import { KeyedMap } from "../../base/keyed-map.ts";
 import type { StreamCall } from "../../wire/rpc.ts";
 import type { WatcherGroup } from "./watcher-index.ts";
 
@@ -125,7 +126,7 @@ export type WatchSink = Pick<
 export class WatchStream {
   readonly sink: WatchSink;
   readonly onCompacted: (id: bigint, compactRevision: number) => void;
-  readonly watchers: Map<bigint, Watcher> = new Map();
+  readonly watchers: Map<bigint, Watcher> = new KeyedMap();
   /** Called if reading history for one of the watchers fails. It must close the stream. */
   onError: (error: unknown) => void = (error) => {
     throw error;

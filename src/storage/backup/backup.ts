@@ -3,6 +3,7 @@
 
 import { createHash } from "node:crypto";
 import { dirname } from "node:path/posix";
+import { byteText } from "../../base/byte-text.ts";
 import { crc32c } from "../../base/crc32c.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import type { Disk, File } from "../../io/io.ts";
@@ -113,7 +114,7 @@ export function backupStatus(store: Store): BackupStatus {
     hash: hashAll(view),
     ...countKeys(view),
     totalSizeBytes: store.db.sizeBytes,
-    version: version === undefined ? "" : new TextDecoder().decode(version),
+    version: version === undefined ? "" : byteText(version),
   };
 }
 

@@ -7,6 +7,7 @@
 //   CurrentIndex   the number of events; a node's CreatedIndex is the event that created it
 //   Stats, CurrentVersion
 
+import { byteText } from "../../base/byte-text.ts";
 import { goJson } from "../../base/go-strings.ts";
 
 /** The membership that a dump contains. */
@@ -81,7 +82,7 @@ interface DumpedNode {
 
 /** @throws SyntaxError if the bytes are not a valid dump */
 export function decodeV2Store(bytes: Uint8Array): V2Membership {
-  const dump = JSON.parse(new TextDecoder().decode(bytes)) as { readonly Root?: DumpedNode };
+  const dump = JSON.parse(byteText(bytes)) as { readonly Root?: DumpedNode };
   const childrenOf = (node: DumpedNode | undefined, name: string): Record<string, DumpedNode> => ({
     ...node?.Children?.[name]?.Children,
   });
@@ -112,7 +113,7 @@ export function listV2Keys(bytes: Uint8Array): string[] {
   const leavesOf = ({ Path = "", Children }: DumpedNode): string[] =>
     Children ? Object.values(Children).flatMap(leavesOf) : [Path];
   try {
-    const { Root } = JSON.parse(new TextDecoder().decode(bytes)) as { readonly Root?: DumpedNode };
+    const { Root } = JSON.parse(byteText(bytes)) as { readonly Root?: DumpedNode };
     return Root === undefined ? [] : leavesOf(Root);
   } catch (error) {
     if (error instanceof SyntaxError) return [];

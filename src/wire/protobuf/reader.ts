@@ -11,6 +11,7 @@
 // a 64-bit field to `number`, values are clamped to the largest double that still fits in 64 bits,
 // so that they can be encoded again.
 
+import { validText } from "../../base/byte-text.ts";
 import { TWO_TO_32 } from "../../base/uint64.ts";
 
 export const EMPTY_BYTES: Uint8Array = new Uint8Array(0);
@@ -34,12 +35,10 @@ const MAX_INT64_DOUBLE = 2 ** 63 - 1024;
 const MAX_UINT64_DOUBLE = 2 ** 64 - 2048;
 
 /**
- * Strings up to this length are built byte by byte, which is faster than calling TextDecoder.
- * Longer strings use TextDecoder, because building them byte by byte allocates a string per byte.
+ * Strings up to this length are built byte by byte, which is faster than calling the decoder.
+ * Longer strings use the decoder, because building them byte by byte allocates a string per byte.
  */
 const SHORT_STRING_BYTES = 12;
-
-const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
 /** Scratch memory for splitting a 64-bit value into two 32-bit words, or for joining the words. */
 export const bigScratch: BigUint64Array = new BigUint64Array(1);
@@ -293,11 +292,9 @@ export function decodeUtf8(bytes: Uint8Array, start: number, end: number): strin
     }
     if (at === end) return text;
   }
-  try {
-    return utf8.decode(end - start === bytes.length ? bytes : bytes.subarray(start, end));
-  } catch {
-    throw new ProtoError(INVALID_UTF8_MESSAGE);
-  }
+  const text = validText(end - start === bytes.length ? bytes : bytes.subarray(start, end));
+  if (text === undefined) throw new ProtoError(INVALID_UTF8_MESSAGE);
+  return text;
 }
 
 function malformed(): ProtoError {

@@ -4,7 +4,7 @@
 // rules themselves are tested in `src/state/auth` and `test/compat`.
 
 import { Job } from "../../../src/base/job.ts";
-import { ShardedMap } from "../../../src/base/sharded-map.ts";
+import { BY_INDEX, ShardedMap } from "../../../src/base/sharded-map.ts";
 import { AuthStore } from "../../../src/state/auth/auth-store.ts";
 import { Authorizer } from "../../../src/state/auth/authorizer.ts";
 import {
@@ -83,7 +83,7 @@ export class AuthModel {
     const ttl = this.#model.leases.get(id);
     if (ttl === undefined) return undefined;
     this.#leaseKeys = this.#model.keysOf(id);
-    const slots = new ShardedMap<number, true>();
+    const slots = new ShardedMap<number, true>(BY_INDEX);
     for (const slot of this.#leaseKeys.keys()) slots.set(slot, true);
     // Returning a new object each time defeats the permission cache, so every key is checked.
     const attached = { keySlots: slots, totalAttachments: 0, lastAttached: [], lastServed: null };

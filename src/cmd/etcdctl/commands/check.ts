@@ -1,8 +1,8 @@
 // `etcdctl check perf` and `etcdctl check datascale`.
 
 import { randomBytes } from "node:crypto";
+import { bytesOf } from "../../../base/byte-text.ts";
 import { maxOf } from "../../../base/lists.ts";
-import { bytesOf } from "../../../cli/byte-text.ts";
 import type { CommandBody } from "../../../cli/command.ts";
 import type { Flag, FlagSet } from "../../../cli/flag-set.ts";
 import { quote } from "../../../cli/go-text.ts";

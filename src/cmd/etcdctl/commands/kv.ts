@@ -1,5 +1,5 @@
+import { bytesOf } from "../../../base/byte-text.ts";
 import { printable } from "../../../base/printable.ts";
-import { bytesOf } from "../../../cli/byte-text.ts";
 import type { CommandBody } from "../../../cli/command.ts";
 import type { FlagSet } from "../../../cli/flag-set.ts";
 import { parseInt64, quote } from "../../../cli/go-text.ts";

@@ -1,4 +1,4 @@
-import { bytesOf } from "../../../cli/byte-text.ts";
+import { bytesOf } from "../../../base/byte-text.ts";
 import type { CommandBody } from "../../../cli/command.ts";
 import type { CallEngine } from "../../../client/rpc/call-engine.ts";
 import { Candidate, observeElection } from "../../../client/rpc/candidate.ts";

@@ -9,8 +9,8 @@
 // A revision with more than --max-txn-ops changes is split into several transactions, so it is not
 // applied atomically.
 
+import { bytesOf } from "../../../base/byte-text.ts";
 import { isControlKey } from "../../../base/control-prefix.ts";
-import { bytesOf } from "../../../cli/byte-text.ts";
 import type { CommandBody } from "../../../cli/command.ts";
 import type { FlagSet } from "../../../cli/flag-set.ts";
 import type { CallEngine } from "../../../client/rpc/call-engine.ts";

@@ -1,6 +1,6 @@
 // `etcdctl role`.
 
-import { bytesOf } from "../../../cli/byte-text.ts";
+import { bytesOf } from "../../../base/byte-text.ts";
 import type { CommandBody } from "../../../cli/command.ts";
 import type { FlagSet } from "../../../cli/flag-set.ts";
 import { quote } from "../../../cli/go-text.ts";

@@ -1,4 +1,4 @@
-import { byteText } from "../../../cli/byte-text.ts";
+import { byteText } from "../../../base/byte-text.ts";
 import { type CommandBody, prepare } from "../../../cli/command.ts";
 import { usageText } from "../../../cli/execute.ts";
 import { FlagError, FlagSet } from "../../../cli/flag-set.ts";

@@ -1,8 +1,8 @@
 // `etcdctl watch` prints the events of a key or a range, and can run a command for each event.
 
 import { spawn } from "node:child_process";
+import { bytesOf } from "../../../base/byte-text.ts";
 import { fileErrorText } from "../../../base/file-error.ts";
-import { bytesOf } from "../../../cli/byte-text.ts";
 import type { CommandBody } from "../../../cli/command.ts";
 import { FlagError, FlagSet } from "../../../cli/flag-set.ts";
 import { quote } from "../../../cli/go-text.ts";

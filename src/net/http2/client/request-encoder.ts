@@ -5,6 +5,7 @@
 // The table depends on the order in which blocks reach the wire, so encode a block only when
 // writing it into the output buffer.
 
+import { KeyedMap } from "../../../base/keyed-map.ts";
 import { ENTRY_OVERHEAD_BYTES } from "../headers.ts";
 import { MAX_TABLE_BYTES, STATIC_ENTRIES, writeInteger, writeString } from "../hpack-table.ts";
 
@@ -60,13 +61,13 @@ interface CachedBlock {
 export class RequestEncoder {
   readonly #common: CommonFields;
   /** The dynamic table: maps a field's name and value to its insertion number, oldest first. */
-  readonly #insertionNumbers = new Map<string, number>();
+  readonly #insertionNumbers = new KeyedMap<string, number>();
   #sizeBytes = 0;
   #insertedCount = 0;
   #limitBytes = MAX_TABLE_BYTES;
   #hasNewLimit = false;
   /** The most recent header block of each method, without the timeout field. */
-  readonly #blocks = new Map<string, CachedBlock>();
+  readonly #blocks = new KeyedMap<string, CachedBlock>();
 
   constructor(common: CommonFields) {
     this.#common = common;

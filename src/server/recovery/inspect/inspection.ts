@@ -3,6 +3,7 @@
 
 import { resolve } from "node:path/posix";
 import { STEP_US, type Steps } from "../../../base/job.ts";
+import { KeyedMap } from "../../../base/keyed-map.ts";
 import { maxOf } from "../../../base/lists.ts";
 import type { Disk, File } from "../../../io/io.ts";
 import { fileSizeBytes } from "../../../io/io.ts";
@@ -135,7 +136,7 @@ export function* inspect(
   { file }: { readonly file?: string } = {},
 ): Steps<Inspection> {
   const paths = memberPaths(options);
-  const unreadable = new Map<string, Set<number>>();
+  const unreadable = new KeyedMap<string, Set<number>>();
   const disk = skippingBadBlocks(realDisk, unreadable);
   const isSetAside = disk.exists(paths.corrupted) && isBlank(disk, paths.database);
   const path = file ?? (isSetAside ? paths.corrupted : paths.database);

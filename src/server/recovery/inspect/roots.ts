@@ -2,6 +2,7 @@
 // lists the buckets and contains the small ones, so a file usually has several versions of them.
 
 import { ETCD_VERSION } from "../../../base/etcd-version.ts";
+import { KeyedMap } from "../../../base/keyed-map.ts";
 import { latin1 } from "../../../base/latin1.ts";
 import { decodeRole } from "../../../state/auth/role-permissions.ts";
 import { compareMajorMinor, decodeMember, idText, isVersion } from "../../../state/members.ts";
@@ -104,7 +105,7 @@ export function isRootPage(page: Page): boolean {
 }
 
 export function readRoot(pages: Pages, page: Page): Root {
-  const buckets = new Map<string, BucketHeader>();
+  const buckets = new KeyedMap<string, BucketHeader>();
   for (const [name, value] of readTree(pages, page).entries) {
     const header = unlessDamaged(() => readBucketHeader(value, 0, value.length));
     if (header !== undefined) buckets.set(latin1(name), header);

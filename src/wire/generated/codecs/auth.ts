@@ -10,7 +10,7 @@ import { Reader } from "../../protobuf/reader.ts";
 
 export const PermissionType_DESCRIPTOR: EnumDescriptor = /* @__PURE__ */ describeEnum("authpb.Permission.Type", PermissionType);
 export const UserAddOptions_DESCRIPTOR: MessageDescriptor<UserAddOptions, UserAddOptionsInit> = /* @__PURE__ */ describeMessage("authpb.UserAddOptions", "proto3", "no_password:1t");
-export const User_DESCRIPTOR: MessageDescriptor<User, UserInit> = /* @__PURE__ */ describeMessage("authpb.User", "proto3", "name:1b password:2b roles:3s* options:4m", () => [UserAddOptions_DESCRIPTOR]);
+export const User_DESCRIPTOR: MessageDescriptor<User, UserInit> = /* @__PURE__ */ describeMessage("authpb.User", "proto3", "name:1b password:2b roles:3b* options:4m", () => [UserAddOptions_DESCRIPTOR]);
 export const Permission_DESCRIPTOR: MessageDescriptor<Permission, PermissionInit> = /* @__PURE__ */ describeMessage("authpb.Permission", "proto3", "permType:1e key:2b range_end:3b", () => [PermissionType_DESCRIPTOR]);
 export const Role_DESCRIPTOR: MessageDescriptor<Role, RoleInit> = /* @__PURE__ */ describeMessage("authpb.Role", "proto3", "name:1b keyPermission:2m*", () => [Permission_DESCRIPTOR]);
 
@@ -49,14 +49,14 @@ export function encodeUserAddOptions(m: UserAddOptionsInit): Uint8Array {
 export interface User {
   name: Uint8Array;
   password: Uint8Array;
-  roles: string[];
+  roles: Uint8Array[];
   options: UserAddOptions | undefined;
 }
 
 export interface UserInit {
   readonly name?: Uint8Array | undefined;
   readonly password?: Uint8Array | undefined;
-  readonly roles?: readonly string[] | undefined;
+  readonly roles?: readonly Uint8Array[] | undefined;
   readonly options?: UserAddOptionsInit | Uint8Array | undefined;
 }
 

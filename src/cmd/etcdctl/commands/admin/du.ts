@@ -1,7 +1,7 @@
 // `etcdctl du`: the size of each prefix, as a tree.
 
+import { bytesOf } from "../../../../base/byte-text.ts";
 import { humanSize } from "../../../../base/human-size.ts";
-import { bytesOf } from "../../../../cli/byte-text.ts";
 import type { CommandBody } from "../../../../cli/command.ts";
 import {
   type Finding,

@@ -1,7 +1,7 @@
 // Measures the writes to an etcd cluster with a watch, because etcd does not count them by key.
 
+import { bytesOf } from "../../../../base/byte-text.ts";
 import { latin1, latin1Bytes } from "../../../../base/latin1.ts";
-import { bytesOf } from "../../../../cli/byte-text.ts";
 import { Maintenance } from "../../../../client/rpc/generated/maintenance.ts";
 import { prefixEnd } from "../../../../client/rpc/key-range.ts";
 import { Watcher } from "../../../../client/rpc/watcher.ts";

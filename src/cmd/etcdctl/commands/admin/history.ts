@@ -1,10 +1,10 @@
 // `etcdctl history`: lists what happened to a key (client/history.ts). Only the times come from the
 // admin API, so the rest also works with etcd.
 
+import { bytesOf } from "../../../../base/byte-text.ts";
 import { humanSize } from "../../../../base/human-size.ts";
 import { latin1 } from "../../../../base/latin1.ts";
 import { printable } from "../../../../base/printable.ts";
-import { bytesOf } from "../../../../cli/byte-text.ts";
 import type { CommandBody } from "../../../../cli/command.ts";
 import {
   type HistoryEvent,

@@ -1,9 +1,9 @@
 // `etcdctl lease inspect`: who holds or waits for each lock, who renews each lease, and whose lease
 // has expired.
 
+import { bytesOf } from "../../../../base/byte-text.ts";
 import { shortDurationText } from "../../../../base/duration-text.ts";
 import { printable } from "../../../../base/printable.ts";
-import { bytesOf } from "../../../../cli/byte-text.ts";
 import type { CommandBody } from "../../../../cli/command.ts";
 import {
   type ClientSelector,

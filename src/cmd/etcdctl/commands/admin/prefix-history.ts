@@ -1,7 +1,7 @@
 // `etcdctl history --prefix`: the revisions that changed a prefix, and how to revert them.
 
+import { bytesOf } from "../../../../base/byte-text.ts";
 import { countOf } from "../../../../base/english.ts";
-import { bytesOf } from "../../../../cli/byte-text.ts";
 import { historyEndText, revertCommandText } from "../../../../client/history.ts";
 import { prefixEnd } from "../../../../client/rpc/key-range.ts";
 import {

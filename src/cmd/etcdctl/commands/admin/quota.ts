@@ -1,10 +1,10 @@
 // `etcdctl quota set|list|remove`. A quota is stored as an ordinary key, so `set` validates it on
 // the client, puts the key, and then warns about any members that do not enforce quotas.
 
+import { bytesOf } from "../../../../base/byte-text.ts";
 import { countOf } from "../../../../base/english.ts";
 import { humanSize } from "../../../../base/human-size.ts";
 import { latin1, latin1Bytes } from "../../../../base/latin1.ts";
-import { bytesOf } from "../../../../cli/byte-text.ts";
 import type { CommandBody } from "../../../../cli/command.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
 import { Kv } from "../../../../client/rpc/kv.ts";

@@ -1,9 +1,9 @@
 // `etcdctl revert`: flags, plan output and confirmation. client/revert.ts has the algorithm, and
 // revert-target.ts finds the old keys.
 
+import { bytesOf } from "../../../../base/byte-text.ts";
 import { countOf, numberText } from "../../../../base/english.ts";
 import { latin1, latin1Bytes } from "../../../../base/latin1.ts";
-import { bytesOf } from "../../../../cli/byte-text.ts";
 import type { CommandBody } from "../../../../cli/command.ts";
 import { quote } from "../../../../cli/go-text.ts";
 import {

@@ -2,11 +2,11 @@
 // differences between two samples from the same member. Each member counts only the requests that
 // it receives, so the clients' counts of all members are added up.
 
+import { bytesOf } from "../../../../base/byte-text.ts";
 import { countOf } from "../../../../base/english.ts";
 import { humanSize } from "../../../../base/human-size.ts";
 import { latin1 } from "../../../../base/latin1.ts";
 import { printable } from "../../../../base/printable.ts";
-import { bytesOf } from "../../../../cli/byte-text.ts";
 import type { CommandBody } from "../../../../cli/command.ts";
 import {
   type ClientRates,

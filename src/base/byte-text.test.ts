@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
-import { bytesOf, byteText, recoverNonUtf8Arguments } from "./byte-text.ts";
+import { bytesOf, byteText } from "./byte-text.ts";
 
 test("arbitrary bytes survive a round trip through a string", () => {
   fc.assert(
@@ -19,10 +19,6 @@ test("valid UTF-8 decodes normally, even next to invalid bytes", () => {
   assert.equal(mixed, `${valid}\udcffz`);
 });
 
-test("an invalid byte in the script's path does not add arguments", (t) => {
-  const { argv } = process;
-  t.after(() => (process.argv = argv));
-  process.argv = ["node", "/opt/\ufffd/etcd"];
-  recoverNonUtf8Arguments();
-  assert.deepEqual(process.argv, ["node", "/opt/\ufffd/etcd"]);
+test("a byte order mark is part of the text", () => {
+  assert.equal(byteText(Buffer.from("\ufeffroot")), "\ufeffroot");
 });

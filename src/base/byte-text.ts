@@ -1,26 +1,39 @@
 // Lossless conversion between strings and arbitrary bytes.
 //
-// Command-line arguments may contain invalid UTF-8, as in `etcdctl get $'\xff'`. Node.js decodes
-// each invalid byte as U+FFFD, so the command would access the wrong key. Like Python's
-// "surrogateescape" (PEP 383), we map each invalid byte to a lone surrogate in U+DC80..U+DCFF,
-// which valid text never contains, and map it back when encoding.
+// A name is its bytes, as in Go. By default, `TextDecoder` drops a leading byte order mark, and
+// decodes every invalid byte as U+FFFD, so it would confuse different users, roles or keys. Such
+// bytes occur in command-line arguments, as in `etcdctl get $'\xff'`, and in the names that etcd
+// 3.5 has stored. Like Python's "surrogateescape" (PEP 383), we map each invalid byte to a lone
+// surrogate in U+DC80..U+DCFF, which valid text never contains, and map it back when encoding.
 
-import { readFileSync } from "node:fs";
-
-const REPLACEMENT_CHARACTER = "\ufffd";
 const SURROGATE_BASE = 0xdc00;
 /** With the `u` flag, this matches only unpaired surrogates. */
 const ESCAPED_BYTE = /([\udc80-\udcff])/u;
 
 const encoder = new TextEncoder();
-/** Created lazily, because constructing a TextDecoder slows down short-lived commands. */
-let decoder: InstanceType<typeof TextDecoder> | undefined;
 
-/** Decodes UTF-8, mapping each invalid byte to a lone surrogate. `bytesOf` is the inverse. */
+/** Created lazily, because constructing a TextDecoder slows down short-lived commands. */
+// biome-ignore lint/style/noRestrictedGlobals: This is the one decoder, and it keeps every byte.
+const newDecoder = () => new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+let decoder: ReturnType<typeof newDecoder> | undefined;
+
+/** Decodes UTF-8. Returns undefined if it is invalid. */
+export function validText(bytes: Uint8Array): string | undefined {
+  decoder ??= newDecoder();
+  try {
+    return decoder.decode(bytes);
+  } catch {
+    return undefined;
+  }
+}
+
+/**
+ * Decodes UTF-8, mapping each invalid byte to a lone surrogate. `bytesOf` is the inverse. Invalid
+ * input is slow to decode, so do not use this for a large value from a client.
+ */
 export function byteText(bytes: Uint8Array): string {
-  decoder ??= new TextDecoder();
-  const text = decoder.decode(bytes);
-  if (!text.includes(REPLACEMENT_CHARACTER)) return text;
+  const text = validText(bytes);
+  if (text !== undefined) return text;
   let decoded = "";
   for (let at = 0; at < bytes.length; ) {
     const length = utf8SequenceLength(bytes, at);
@@ -28,7 +41,7 @@ export function byteText(bytes: Uint8Array): string {
     decoded +=
       length === 0
         ? String.fromCharCode(SURROGATE_BASE + bytes[at]!)
-        : Buffer.from(bytes.subarray(at, end)).toString();
+        : validText(bytes.subarray(at, end));
     at = end;
   }
   return decoded;
@@ -47,22 +60,6 @@ export function bytesOf(text: string): Uint8Array {
       at % 2 === 0 ? encoder.encode(part) : Uint8Array.of(part.charCodeAt(0) - SURROGATE_BASE),
     );
   return Buffer.concat(parts);
-}
-
-/**
- * Recovers invalid UTF-8 in `process.argv` from /proc/self/cmdline. Must be called before
- * `process.title` is set, because that overwrites the original arguments.
- */
-export function recoverNonUtf8Arguments(): void {
-  const { argv } = process;
-  if (!argv.slice(2).some((word) => word.includes(REPLACEMENT_CHARACTER))) return;
-  try {
-    const words = byteText(readFileSync("/proc/self/cmdline")).split("\0").slice(0, -1);
-    // Our arguments are the last `argv.length - 2` words, after Node's own flags.
-    process.argv = [...argv.slice(0, 2), ...words.slice(2 - argv.length)];
-  } catch {
-    // The file exists only on Linux.
-  }
 }
 
 /** Returns the length of the valid UTF-8 sequence at `at`, or 0. */
