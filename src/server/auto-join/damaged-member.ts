@@ -2,6 +2,7 @@
 // may still be the best copy, so it stays in place until the cluster can do without it.
 // Meanwhile the member does not count as empty, so no second cluster can form.
 
+import { KeyedMap } from "../../base/keyed-map.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Io, RequestNetwork } from "../../io/io.ts";
 import { all, attempt, sleep, type Task } from "../../io/task.ts";
@@ -15,7 +16,7 @@ const RETRY_MS = 500;
 const LOG_INTERVAL_MS = 10_000;
 
 interface DamagedMemberDeps {
-  readonly io: Pick<Io, "clock" | "disk"> & { readonly network: RequestNetwork };
+  readonly io: Pick<Io, "clock" | "disk" | "random"> & { readonly network: RequestNetwork };
   readonly log: Logger;
   readonly options: MemberOptions;
   readonly onWaiting?: (reason: string | undefined) => void;
@@ -37,14 +38,14 @@ interface DamagedMember {
  */
 export function* markOnceReplaceable(deps: DamagedMemberDeps, self: DamagedMember): Task {
   const { io, log, options, onWaiting } = deps;
-  const channel = new JoinChannel(io.network, options.autoJoin?.secret);
+  const channel = new JoinChannel(io, options.autoJoin?.secret);
   const lists = [
     ...self.members.filter(({ id }) => id !== self.memberId).map(({ peerUrls }) => peerUrls),
     ...[...options.initialCluster]
       .filter(([name]) => name !== options.name)
       .map(([, urls]) => urls),
   ].filter((urls) => urls.length > 0);
-  const peers = [...new Map(lists.map((urls) => [urls.join(), urls])).values()];
+  const peers = [...new KeyedMap(lists.map((urls) => [urls.join(), urls])).values()];
   io.network.serveRequests((_, respond) => respond(textResponse(503, "its data is damaged")));
   // After a power cut, the peers need a moment to elect a leader.
   for (let nextLogMs = io.clock.monotonicMs() + LOG_INTERVAL_MS; ; ) {

@@ -7,6 +7,7 @@
 // The running member only writes the target's name to member/quorate-evicted. The next startup does
 // the renaming, which it can therefore resume after a crash.
 
+import { KeyedSet } from "../../base/keyed-map.ts";
 import { maxOf } from "../../base/lists.ts";
 import type { Disk } from "../../io/io.ts";
 import {
@@ -45,7 +46,7 @@ export class EvictedData {
   /** Returns the paths of the directories that were set aside. */
   list(): string[] {
     const { dataDir, walDir } = this.#options;
-    return [...new Set([dataDir, walDir ?? dataDir])]
+    return [...new KeyedSet([dataDir, walDir ?? dataDir])]
       .filter((parent) => this.#disk.exists(parent))
       .flatMap((parent) =>
         this.#disk

@@ -16,7 +16,7 @@
 // member then restarts, because it opens files by path and would overwrite the volume's data.
 
 import type { Logger } from "../../base/log.ts";
-import type { Clock, Disk, Network } from "../../io/io.ts";
+import type { Clock, Disk, Network, Random } from "../../io/io.ts";
 import { all, attempt, sleep, type Task } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { idText, type Members } from "../../state/members.ts";
@@ -34,6 +34,7 @@ const LOG_INTERVAL_MS = 10_000;
 interface EvictionMonitorDeps {
   readonly clock: Clock;
   readonly disk: Disk;
+  readonly random: Random;
   readonly log: Logger;
   readonly options: Pick<
     MemberOptions,
@@ -62,7 +63,7 @@ export class EvictionMonitor {
 
   constructor(deps: EvictionMonitorDeps) {
     this.#deps = deps;
-    this.#channel = new JoinChannel(deps.network, deps.options.autoJoin?.secret);
+    this.#channel = new JoinChannel(deps, deps.options.autoJoin?.secret);
     const identityFile = new IdentityFile(deps.disk, deps.options);
     this.#identityFile = identityFile.read()?.id === deps.memberId ? identityFile : undefined;
     this.#wasForced = isForcedIncarnation(localRecordsOf(deps.disk, deps.options));

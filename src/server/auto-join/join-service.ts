@@ -11,8 +11,9 @@
 // resumes an interrupted admission by asking any member again. docs/internals/auto-join.md explains
 // why no step can lose a quorum.
 
+import { KeyedMap } from "../../base/keyed-map.ts";
 import type { Logger } from "../../base/log.ts";
-import type { Clock, Network, PeerRequest, PeerResponse } from "../../io/io.ts";
+import type { Clock, Network, PeerRequest, PeerResponse, Random } from "../../io/io.ts";
 import { attempt, sleep, type Task, type TaskScope, waitFor } from "../../io/task.ts";
 import { quorumOf } from "../../raft/quorum.ts";
 import type { Raft } from "../../raft/raft.ts";
@@ -55,6 +56,7 @@ const NO_QUORUM =
 interface JoinServiceDeps {
   readonly clock: Clock;
   readonly tasks: TaskScope;
+  readonly random: Random;
   readonly log: Logger;
   readonly options: Pick<
     MemberOptions,
@@ -75,12 +77,12 @@ export class JoinService {
   readonly #deps: JoinServiceDeps;
   readonly #channel: JoinChannel;
   /** When this member first saw each currently disconnected learner as disconnected. */
-  #disconnectedSinceMs = new Map<bigint, number>();
+  #disconnectedSinceMs = new KeyedMap<bigint, number>();
   #isAdmitting = false;
 
   constructor(deps: JoinServiceDeps) {
     this.#deps = deps;
-    this.#channel = new JoinChannel(deps.network, deps.options.autoJoin?.secret);
+    this.#channel = new JoinChannel(deps, deps.options.autoJoin?.secret);
   }
 
   start(): void {
@@ -159,7 +161,7 @@ export class JoinService {
     for (;;) {
       yield* sleep(clock, JOIN_PERIOD_MS);
       const nowMs = clock.monotonicMs();
-      this.#disconnectedSinceMs = new Map(
+      this.#disconnectedSinceMs = new KeyedMap(
         members
           .confState()
           .learners.filter((id) => id !== memberId && network.activeSinceMs(id) === undefined)

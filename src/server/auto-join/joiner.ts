@@ -22,6 +22,7 @@
 
 import { assert } from "../../base/assert.ts";
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
+import { KeyedSet } from "../../base/keyed-map.ts";
 import type { Logger } from "../../base/log.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { Io, RequestNetwork } from "../../io/io.ts";
@@ -114,7 +115,7 @@ export class Joiner {
     const { secret, peerUrls } = options.autoJoin;
     this.#deps = deps;
     this.#peerUrls = options.initialCluster.get(options.name) ?? peerUrls;
-    this.#channel = new JoinChannel(io.network, secret);
+    this.#channel = new JoinChannel(io, secret);
     this.#identityFile = new IdentityFile(io.disk, options);
     this.#founders = [...options.initialCluster.keys()]
       .sort()
@@ -215,7 +216,7 @@ export class Joiner {
 
   *#evaluate(probed: readonly ProbedPeer[], failures: readonly string[]): Task<RoundResult> {
     const running = probed.filter(({ state }) => !state.isEmpty);
-    const clusterIds = new Set(running.map(({ state }) => state.clusterId));
+    const clusterIds = new KeyedSet(running.map(({ state }) => state.clusterId));
     this.#areAllPeersEmpty = running.length === 0 && failures.length === 0;
     // If the running peers do not list this founder, it was removed from the cluster before it
     // started. It must then ask for admission with a new ID instead of bootstrapping. An empty list

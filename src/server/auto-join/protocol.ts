@@ -16,12 +16,15 @@
 // add the sender to its cluster. `standing` asks it whether a member was removed, and by whom.
 //
 // Bodies are lists of members, encoded as for GET /members. A successful response reports the
-// recipient's state. With a shared secret, every request carries an HMAC of its path and body.
+// recipient's state. With a shared secret, every request carries an HMAC of its path and body, and
+// every response an HMAC of its contents and of the request's HMAC. A nonce in the path makes each
+// request unique, so a response cannot be replayed.
 
 import { createHmac, timingSafeEqual } from "node:crypto";
+import { KeyedSet } from "../../base/keyed-map.ts";
 import { printable } from "../../base/printable.ts";
 import { parseEtcdUrl } from "../../base/urls.ts";
-import type { Network, PeerRequest, PeerResponse } from "../../io/io.ts";
+import type { Network, PeerRequest, PeerResponse, Random } from "../../io/io.ts";
 import type { Task } from "../../io/task.ts";
 import { idText, type MemberRecord } from "../../state/members.ts";
 import {
@@ -47,6 +50,8 @@ const MAX_ERROR_BYTES = 1024;
 
 /** The HTTP statuses that the sender acts on. */
 export const JoinStatus = {
+  /** The request or the response lacks a valid signature. */
+  Unauthenticated: 403,
   /** The recipient runs without --auto-join. */
   Unsupported: 404,
   /** For `standing`: auto-join has removed the ID, and the member may join again. */
@@ -58,6 +63,8 @@ export const JoinStatus = {
 /** How a member that is waiting to join responds to etcd's peer requests. */
 export const NO_DATA_TEXT = "the member is starting without data";
 
+/** @fixed A shorter nonce could repeat. */
+const NONCE_BYTES = 16;
 const SIGNATURE_HEADER = "quorate-join-signature";
 const STATE_HEADER = "quorate-join-state";
 const CLUSTER_ID_HEADER = "x-etcd-cluster-id";
@@ -95,11 +102,16 @@ export type JoinResult = PeerState | Error;
 /** Sends and receives join requests. */
 export class JoinChannel {
   readonly #network: Pick<Network, "request">;
+  readonly #random: Random;
   readonly #secret: string | undefined;
 
   /** Without `secret`, the transport must authenticate peers. */
-  constructor(network: Pick<Network, "request">, secret: string | undefined) {
+  constructor(
+    { network, random }: { readonly network: Pick<Network, "request">; readonly random: Random },
+    secret: string | undefined,
+  ) {
     this.#network = network;
+    this.#random = random.fork("join nonces");
     this.#secret = secret;
   }
 
@@ -111,17 +123,23 @@ export class JoinChannel {
     urls: readonly string[],
     { action, members = [], query, timeoutMs }: JoinRequest & { readonly timeoutMs?: number },
   ): Task<PeerState> {
-    const path = `${JOIN_PREFIX}${action}?${new URLSearchParams(query)}`;
+    const nonce = Buffer.from(this.#random.bytes(NONCE_BYTES)).toString("hex");
+    const path = `${JOIN_PREFIX}${action}?${new URLSearchParams({ ...query, nonce })}`;
     const body = encodePeerMembers(members);
-    const headers = { [SIGNATURE_HEADER]: this.#sign(path, body) };
+    const signature = this.#sign(path, body);
     const request = {
       method: "POST",
       path,
-      headers,
+      headers: { [SIGNATURE_HEADER]: signature },
       body,
       timeoutMs: timeoutMs ?? PROBE_TIMEOUT_MS,
     };
-    return queryPeer({ network: this.#network, urls, request, read: decodeState });
+    const read = (response: PeerResponse): PeerState => {
+      if (hasSignature(response, this.#signResponse(signature, response)))
+        return decodeState(response);
+      throw unsignedResponseError(response);
+    };
+    return queryPeer({ network: this.#network, urls, request, read });
   }
 
   /** Authenticates and decodes a request, passes it to `handle`, and encodes the result. */
@@ -133,28 +151,56 @@ export class JoinChannel {
     if (method !== "POST") respond(methodNotAllowed("POST"));
     else if (body.length > MAX_MEMBERS_BYTES)
       respond(textResponse(413, "the request is too large"));
-    else if (!this.#isAuthentic(path, body, headers[SIGNATURE_HEADER] ?? "")) {
-      respond(textResponse(403, "the members have different --auto-join-secret-file contents"));
+    else if (!hasSignature({ headers }, this.#sign(path, body))) {
+      const text = "the members have different --auto-join-secret-file contents";
+      respond(textResponse(JoinStatus.Unauthenticated, text));
     } else {
+      const respondSigned = (response: PeerResponse): void => {
+        const signature = this.#signResponse(headers[SIGNATURE_HEADER]!, response);
+        respond({ ...response, headers: { ...response.headers, [SIGNATURE_HEADER]: signature } });
+      };
       const request = decodeRequest(path, body);
-      if (request === undefined) respond(textResponse(400, "malformed join request"));
+      if (request === undefined) respondSigned(textResponse(400, "malformed join request"));
       else if (this.#secret === undefined && !request.members.every(usesTls)) {
         // The probe of a plaintext URL would not prove that the sender owns it.
-        respond(textResponse(403, "peer URLs must use TLS unless --auto-join-secret-file is set"));
-      } else handle(request, (result) => respond(encodeResult(result)));
+        const text = "peer URLs must use TLS unless --auto-join-secret-file is set";
+        respondSigned(textResponse(JoinStatus.Unauthenticated, text));
+      } else handle(request, (result) => respondSigned(encodeResult(result)));
     }
   }
 
-  #sign(path: string, body: Uint8Array): string {
+  /** `head` is a request's path, which starts with "/", or the JSON array from `#signResponse`. */
+  #sign(head: string, body: Uint8Array): string {
     if (this.#secret === undefined) return "none";
-    return createHmac("sha256", this.#secret).update(`${path}\n`).update(body).digest("hex");
+    return createHmac("sha256", this.#secret).update(`${head}\n`).update(body).digest("hex");
   }
 
-  #isAuthentic(path: string, body: Uint8Array, signature: string): boolean {
-    const actual = Buffer.from(signature);
-    const expected = Buffer.from(this.#sign(path, body));
-    return actual.length === expected.length && timingSafeEqual(actual, expected);
+  #signResponse(requestSignature: string, { status, headers, body }: PeerResponse): string {
+    const head = [requestSignature, status, headers[STATE_HEADER], headers[CLUSTER_ID_HEADER]];
+    return this.#sign(JSON.stringify(head), body);
   }
+}
+
+function hasSignature({ headers }: Pick<PeerResponse, "headers">, signature: string): boolean {
+  const actual = Buffer.from(headers[SIGNATURE_HEADER] ?? "");
+  const expected = Buffer.from(signature);
+  return actual.length === expected.length && timingSafeEqual(actual, expected);
+}
+
+/**
+ * Anyone at the peer's address could have sent such a response, so its status is not passed on. The
+ * exception is 404, which a member without --auto-join cannot sign, and which costs no data.
+ */
+function unsignedResponseError(response: PeerResponse): JoinRejection {
+  if (response.status === JoinStatus.Unsupported) {
+    return new JoinRejection(JoinStatus.Unsupported, "it is running without --auto-join");
+  }
+  const text = `${errorText(response)} (unsigned response with HTTP status ${response.status})`;
+  return new JoinRejection(JoinStatus.Unauthenticated, text);
+}
+
+function errorText({ body }: Pick<PeerResponse, "body">): string {
+  return printable(Buffer.from(body.subarray(0, MAX_ERROR_BYTES)).toString().trim());
 }
 
 /** Reports whether two members have the same peer URLs, in any order. */
@@ -171,7 +217,7 @@ function decodeRequest(path: string, body: Uint8Array): Required<JoinRequest> | 
       (action === "prepare" && members.length > 0) ||
       ((action === "announce" || action === "admit") && members.length === 1);
     if (!isValid || !members.every(isWellFormed)) return undefined;
-    if (new Set(members.map(({ id }) => id)).size < members.length) return undefined;
+    if (new KeyedSet(members.map(({ id }) => id)).size < members.length) return undefined;
     return {
       action,
       members: members.map(withoutAttributes),
@@ -216,13 +262,7 @@ function encodeResult(result: JoinResult): PeerResponse {
 
 /** @throws JoinRejection, or another Error if the response is malformed */
 function decodeState({ status, headers, body }: PeerResponse): PeerState {
-  if (status === JoinStatus.Unsupported) {
-    throw new JoinRejection(status, "it is running without --auto-join");
-  }
-  if (status !== 200) {
-    const text = Buffer.from(body.subarray(0, MAX_ERROR_BYTES)).toString().trim();
-    throw new JoinRejection(status, printable(text));
-  }
+  if (status !== 200) throw new JoinRejection(status, errorText({ body }));
   const isEmpty = headers[STATE_HEADER] === "empty";
   const clusterId = headers[CLUSTER_ID_HEADER] ?? "";
   const members = decodePeerMembers(body);

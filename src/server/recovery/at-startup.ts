@@ -27,7 +27,7 @@ const FIRST_ELECTED_TERM = 2;
 interface StartupRepairDeps {
   readonly log: Logger;
   readonly options: MemberOptions;
-  readonly io: Pick<Io, "clock" | "disk"> & { readonly network: RequestNetwork };
+  readonly io: Pick<Io, "clock" | "disk" | "random"> & { readonly network: RequestNetwork };
   readonly onWaiting?: (reason: string | undefined) => void;
 }
 

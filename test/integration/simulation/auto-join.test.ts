@@ -56,7 +56,7 @@ function recordOf(id: bigint, peerUrls = [urlOf(id)]): MemberRecord {
 
 /** Sends a request from a stopped host to the machine `to`. Returns the error, or "". */
 function send(cluster: TestCluster, from: Host, to: bigint, request: JoinRequest): string {
-  const channel = new JoinChannel(from.machine.start().network, from.options.autoJoin!.secret);
+  const channel = new JoinChannel(from.machine.start(), from.options.autoJoin!.secret);
   let error: string | undefined;
   function* run(): Task {
     const result = yield* attempt(channel.send([urlOf(to)], request));
