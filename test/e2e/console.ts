@@ -280,6 +280,11 @@ async function step(what: string, run: () => Promise<void>, expected?: RegExp): 
 }
 
 async function readKeys(page: Page): Promise<void> {
+  // A malformed link opens the top of its page.
+  await navigate(page, "storage/%E2%82%AC");
+  await page.getByText("Usage by prefix").waitFor();
+  await navigate(page, "keys/at/%");
+  await page.getByText("registry/").waitFor();
   await page.getByRole("link", { name: "Keys", exact: true }).click();
   await page.getByText("registry/").click();
   await page.getByText("pods/").click();

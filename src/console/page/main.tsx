@@ -61,9 +61,20 @@ addEventListener("hashchange", () => {
   fragment.value = location.hash;
 });
 
+/** A mistyped link can have a broken escape, or a character that is not a byte of a key. */
+function isWellFormed(subpath: string): boolean {
+  try {
+    btoa(decodeURIComponent(subpath));
+    return true;
+  } catch {
+    return false;
+  }
+}
+
 function App() {
   const health = useQuery<HealthReport>("admin/status", {}, HEALTH_POLL_MS);
-  const [, path = "", subpath = ""] = /^#?\/?([a-z]*)\/?(.*)$/.exec(fragment.value) ?? [];
+  const [, path = "", rest = ""] = /^#?\/?([a-z]*)\/?(.*)$/.exec(fragment.value) ?? [];
+  const subpath = isWellFormed(rest) ? rest : "";
   const route = ROUTES.find((candidate) => candidate.path === path) ?? ROUTES[0]!;
   useEffect(() => {
     document.title = `${route.title} – Quorate`;
