@@ -133,6 +133,31 @@ test("unknown services and unknown methods have different errors", async () => {
   }
 });
 
+test("only the exact path reaches a method (CVE-2026-33186)", async () => {
+  const client = new RawClient(address).handshake();
+  for (const [at, path] of ["test.T/Echo", "//test.T/Echo", "/test.T/%45cho"].entries()) {
+    client.call(2 * at + 1, path, Buffer.from("hello"));
+    assert.equal((await client.response(2 * at + 1)).fields.get("grpc-status"), "12", path);
+  }
+  client.destroy();
+});
+
+test("a call from a web page is served only if --cors lists its origin", async (t) => {
+  const statusFrom = async (cors: readonly string[], origin: string): Promise<unknown> => {
+    const server = new TestServer({ access: { cors, hostWhitelist: [] } });
+    t.after(() => server.close());
+    const client = new RawClient(await server.listen()).handshake();
+    const headers = [...grpcHeaders("/test.T/Echo"), ["origin", origin] as const];
+    client.send(client.headers(1, headers), client.data(1, message(Buffer.from("hello")), true));
+    const { fields } = await client.response(1);
+    client.destroy();
+    return fields.get("grpc-status");
+  };
+  assert.equal(await statusFrom([], "http://localhost:3000"), "7");
+  assert.equal(await statusFrom(["https://app.example:443"], "https://evil.example"), "7");
+  assert.equal(await statusFrom(["https://app.example:443"], "https://app.example"), "0");
+});
+
 test("a wrong content type on a gRPC path gets status 415", async () => {
   for (const type of ["text/plain", "application/grpcx", "application/json"]) {
     const response = await call({ path: "/test.T/Echo", headers: { "content-type": type } });

@@ -4,6 +4,7 @@
 // Requests on a connection share `HeaderField` objects through the HPACK table, so the result of
 // parsing a header is cached in its `parsed` property.
 
+import { KeyedSet } from "../../base/keyed-map.ts";
 import type { MethodTable } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { HeaderKind } from "../http2/header-kind.ts";
@@ -31,7 +32,7 @@ const noMetadata: readonly HeaderField[] = [];
 export class GrpcService {
   readonly #routes: Route[] = [];
   readonly #routeByPath: ReadonlyMap<string, number>;
-  readonly #services = new Set<string>();
+  readonly #services = new KeyedSet<string>();
   readonly #context: GrpcCallContext;
 
   constructor(methods: MethodTable, context: GrpcCallContext) {
@@ -66,6 +67,11 @@ export class GrpcService {
   rejectContentType(stream: Http2Stream, head: RequestHead): StreamSink {
     const text = `invalid gRPC request content-type ${JSON.stringify(head.contentType?.value ?? "")}`;
     return respondWithError(stream, 415, new RpcError(Code.InvalidArgument, text));
+  }
+
+  /** Rejects a call from a web page that --cors does not allow. */
+  rejectOrigin(stream: Http2Stream, reason: string): StreamSink {
+    return respondWithError(stream, 403, new RpcError(Code.PermissionDenied, reason));
   }
 
   /** Rejects a gRPC call on an HTTP-only port. Clients may retry it on another endpoint. */

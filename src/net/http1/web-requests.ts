@@ -371,6 +371,14 @@ function isListed(cors: readonly string[], origin: string): boolean {
   );
 }
 
+/**
+ * Returns why a gRPC request from a page of `origin` is rejected, or null. The console does not use
+ * gRPC, so only an origin that --cors lists is allowed.
+ */
+export function grpcOriginError({ cors }: AccessRules, origin: string): string | null {
+  return isListed(cors ?? [], origin) ? null : crossOriginError(origin);
+}
+
 function originOf(url: string): string | undefined {
   return URL.canParse(url) ? new URL(url).origin : undefined;
 }

@@ -364,6 +364,21 @@ test("padding in DATA frames is counted against the window and refunded", async 
   client.destroy();
 });
 
+test("a message in one-byte DATA frames holds memory by the byte (CVE-2026-84304)", async () => {
+  const client = new RawClient(address).handshake();
+  const body = message(Buffer.alloc(20_000, "x"));
+  const frames = [...body].map((byte) => client.data(1, Buffer.of(byte)));
+  client.send(client.headers(1, grpcHeaders("/test.T/Echo")), Buffer.concat(frames.slice(0, -1)));
+  // The response to another call shows that the frames have been read.
+  client.call(3, "/test.T/Echo", Buffer.from("after"));
+  await client.response(3);
+  const { usedBytes, longLivedBytes } = target.server.budget;
+  assert.equal(usedBytes - longLivedBytes, 20_000);
+  client.send(frames.at(-1)!);
+  assert.deepEqual((await client.response(1)).body, body);
+  client.destroy();
+});
+
 test("a stalled partial message is aborted after a timeout", async () => {
   const client = new RawClient(address).handshake();
   for (let id = 1; id < 20; id += 2) {

@@ -34,6 +34,8 @@ export class RequestHead implements FieldSink {
   grpcTimeout: HeaderField | null = null;
   grpcEncoding: HeaderField | null = null;
   userAgent: HeaderField | null = null;
+  /** Only browsers send it. It is also metadata. */
+  origin: HeaderField | null = null;
   /** Set by the connection: the header list exceeded the size limit, so some fields are missing. */
   isTooLarge = false;
   /** Set by the connection: the HEADERS frame had END_STREAM. */
@@ -53,6 +55,7 @@ export class RequestHead implements FieldSink {
     this.grpcTimeout = null;
     this.grpcEncoding = null;
     this.userAgent = null;
+    this.origin = null;
     this.isTooLarge = false;
     this.endsStream = false;
     this.#seenKinds = 0;
@@ -84,6 +87,7 @@ export class RequestHead implements FieldSink {
     switch (kind) {
       case HeaderKind.Metadata:
         this.metadataCount++;
+        if (field.name === "origin") this.origin = field;
         break;
       case HeaderKind.ContentType:
         this.contentType = field;

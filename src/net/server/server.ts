@@ -25,7 +25,13 @@ import { GrpcMetrics } from "../grpc/metrics.ts";
 import { GrpcService } from "../grpc/service.ts";
 import { Http1Server } from "../http1/server.ts";
 import { openExchange } from "../http1/stream-exchange.ts";
-import { type AccessRules, type Gateway, openToAll, WebRequests } from "../http1/web-requests.ts";
+import {
+  type AccessRules,
+  type Gateway,
+  grpcOriginError,
+  openToAll,
+  WebRequests,
+} from "../http1/web-requests.ts";
 import { Http2Connection } from "../http2/connection.ts";
 import { ErrorCode, PREFACE } from "../http2/frames.ts";
 import { Outbox } from "../http2/outbox.ts";
@@ -380,7 +386,12 @@ export class ClientServer {
   #openStream(stream: Http2Stream, head: RequestHead): StreamSink {
     const traffic = this.#options.traffic ?? "grpc+http";
     if (this.#grpc.isGrpc(head)) {
-      return traffic === "http" ? this.#grpc.rejectHttpOnly(stream) : this.#grpc.open(stream, head);
+      if (traffic === "http") return this.#grpc.rejectHttpOnly(stream);
+      const reason =
+        head.origin && grpcOriginError(this.#options.access ?? openToAll, head.origin.value);
+      return reason === null
+        ? this.#grpc.open(stream, head)
+        : this.#grpc.rejectOrigin(stream, reason);
     }
     // Reject a request with a wrong content type if it can only have been meant as a gRPC call.
     if (traffic === "grpc" || this.#grpc.looksLikeGrpc(head))
