@@ -2,7 +2,9 @@
 // declares, and every method is wrapped by the `Guard` interceptor. The transport returns
 // Unimplemented for methods that are not in the table.
 
+import { KeyedMap } from "../base/keyed-map.ts";
 import type { Logger } from "../base/log.ts";
+import type { RequestBudget } from "../server/auth/held-request.ts";
 import { hashKv } from "../server/integrity/hash-kv.ts";
 import type { Member } from "../server/member/member.ts";
 import { RequestField } from "../wire/internal-raft-request.ts";
@@ -33,12 +35,13 @@ export class Api {
   readonly health: HealthChecks;
   readonly guard: Guard;
 
-  constructor(member: Member, log: Logger) {
+  /** `budget` limits the memory that is held on behalf of clients. */
+  constructor(member: Member, log: Logger, budget: RequestBudget) {
     const { clock, options, status, reads, admission, diskHealth } = member;
     this.health = new HealthChecks({ status, reads, diskHealth }, log);
-    this.guard = new Guard({ clock, log: member.log, options, status, reads, admission });
-    this.methods = new Map(
-      serviceMethods(member).map(([path, method]) => [
+    this.guard = new Guard({ clock, log: member.log, options, status, reads, admission, budget });
+    this.methods = new KeyedMap(
+      serviceMethods(member, budget).map(([path, method]) => [
         path,
         this.guard.wrap(path, policyOf(path).isAdminRead ? countAsRead(member, method) : method),
       ]),
@@ -68,7 +71,7 @@ function countAsRead({ usage, auth }: Member, method: Method): Method {
   }
 }
 
-function serviceMethods(member: Member): [string, Method][] {
+function serviceMethods(member: Member, budget: RequestBudget): [string, Method][] {
   const { clock, log, options, mvcc, state, backend, status, reads, admission, auth } = member;
   const { membership, promotion, reauthorizer, nextLeaseId } = member;
   const headers = new ResponseHeaders(member.headerTemplate, status);
@@ -178,7 +181,7 @@ function serviceMethods(member: Member): [string, Method][] {
       admission,
       throttles: member.throttles,
     }),
-    ...authMethods({ ...context, reads, auth, admission, authStore: state.authStore }),
+    ...authMethods({ ...context, reads, auth, admission, budget, authStore: state.authStore }),
     ...healthMethods(status, member.diskHealth),
   ];
 }

@@ -3,6 +3,7 @@ import { test } from "node:test";
 import { FakeStream } from "../../test/support/fake-call.ts";
 import { ManualClock } from "../../test/support/manual-clock.ts";
 import { silentLogger } from "../base/log.ts";
+import { SharedBudget } from "../io/shared-budget.ts";
 import { Errors } from "../wire/errors.ts";
 import { Paths } from "../wire/generated/services.ts";
 import type { RpcError } from "../wire/status.ts";
@@ -32,6 +33,7 @@ class Harness extends ManualClock {
       options: { electionMs: ELECTION_MS },
       status: this.status,
       reads: { wait() {} },
+      budget: new SharedBudget(this, 0),
       admission: {
         checkCallerLimits: () => undefined,
         checkCall: () => "admitted",

@@ -11,6 +11,7 @@ import { stallMeter } from "../io/stall-meter.ts";
 import type { Admission, CallDecision } from "../server/admission/admission.ts";
 import { errorForMethod } from "../server/admission/lock-errors.ts";
 import type { Permit } from "../server/admission/rate-limiter.ts";
+import { HeldRequest, type RequestBudget } from "../server/auth/held-request.ts";
 import type { MemberStatus } from "../server/member/status.ts";
 import type { MemberOptions } from "../server/options.ts";
 import type { ReadBarrier } from "../server/replication/reads.ts";
@@ -36,6 +37,7 @@ interface GuardDeps {
   readonly status: Pick<MemberStatus, "hasLeader">;
   readonly reads: Pick<ReadBarrier, "wait">;
   readonly admission: Pick<Admission, "checkCallerLimits" | "checkCall" | "recheckCall">;
+  readonly budget: RequestBudget;
 }
 
 /** The metric label for clients that do not send their API version. */
@@ -123,7 +125,7 @@ export class Guard {
       const decision = this.#admit(policy, call, "unary");
       if (decision === "admitted") handle(call, bytes, start, end);
       else if (decision !== "needsReadBarrier") call.fail(decision);
-      else this.#afterReadBarrier(policy, call, bytes.slice(start, end), handle);
+      else this.#afterReadBarrier(policy, this.#hold(call, bytes.subarray(start, end), handle));
     } catch (error) {
       this.#failWith(policy.path, call, error);
     }
@@ -145,9 +147,10 @@ export class Guard {
       if (decision === "needsReadBarrier") {
         let stream: Cancelable | undefined;
         let isCanceled = false;
-        this.#afterReadBarrier(policy, call, bytes.slice(start, end), (...request) => {
+        const held = this.#hold(call, bytes.subarray(start, end), (...request) => {
           if (!isCanceled) stream = handle(...request);
         });
+        this.#afterReadBarrier(policy, held);
         return this.#closeIfLeaderless(call, {
           onCancel() {
             isCanceled = true;
@@ -169,21 +172,37 @@ export class Guard {
    */
   #afterReadBarrier<Call extends UnaryCall | StreamCall>(
     policy: MethodPolicy,
-    call: Call,
-    request: Uint8Array,
-    handle: (call: Call, bytes: Uint8Array, start: number, end: number) => void,
+    held: HeldRequest<DeniedRequest<Call>>,
   ): void {
     const { admission, reads } = this.#deps;
     const ready = (): void => {
+      const request = held.take();
+      if (request === undefined) return;
+      const { call, bytes, handle } = request;
       try {
         const decision = admission.recheckCall(policy, call);
-        if (decision === "admitted") handle(call, request, 0, request.length);
+        if (decision === "admitted") handle(call, bytes, 0, bytes.length);
         else call.fail(decision);
       } catch (error) {
         this.#failWith(policy.path, call, error);
       }
     };
-    reads.wait({ ready, fail: (error) => call.fail(errorForMethod(policy.path, error)) });
+    reads.wait({
+      ready,
+      fail: (error) => held.take()?.call.fail(errorForMethod(policy.path, error)),
+    });
+  }
+
+  #hold<Call extends UnaryCall | StreamCall>(
+    call: Call,
+    view: Uint8Array,
+    handle: DeniedRequest<Call>["handle"],
+  ): HeldRequest<DeniedRequest<Call>> {
+    return new HeldRequest(
+      this.#deps.budget,
+      { call, bytes: new Uint8Array(view), handle },
+      view.length,
+    );
   }
 
   /** Closes the stream if its client requires a leader and the member stays leaderless. */
@@ -257,6 +276,12 @@ export class Guard {
     }
     this.#lastCounter.add();
   }
+}
+
+interface DeniedRequest<Call> {
+  readonly call: Call;
+  readonly bytes: Uint8Array;
+  readonly handle: (call: Call, bytes: Uint8Array, start: number, end: number) => void;
 }
 
 interface Cancelable {

@@ -224,3 +224,16 @@ export function choices(...words: readonly string[]): FlagType<readonly string[]
     (value) => value.join(","),
   );
 }
+
+/** Exactly one of `words`, or undefined if the flag is not set. */
+export function oneOf<Word extends string>(...words: readonly Word[]): FlagType<Word | undefined> {
+  return flagType<Word | undefined>(
+    "string",
+    (value) => {
+      const word = words.find((candidate) => candidate === value);
+      if (word === undefined) throw new ParseError(`must be ${words.join(" or ")}`);
+      return word;
+    },
+    (value) => value ?? "",
+  );
+}

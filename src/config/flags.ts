@@ -31,6 +31,7 @@ import {
   int64,
   list,
   type MemberFlag,
+  oneOf,
   onlyInFiles,
   origins,
   type ServerFlag,
@@ -714,6 +715,12 @@ class AuthSection {
     uint,
     300,
     "Seconds after its last use at which a simple token expires.",
+  );
+  readonly legacyAccess: MemberFlag<"allow" | "deny" | undefined> = flag(
+    "auth-legacy-access",
+    oneOf("allow", "deny"),
+    undefined,
+    "With 'allow', listing the members, reading a status and renewing a lease need no login, as old clients expect. Unset means 'deny', but the first startup on data from etcd 3.4 or 3.5 with authentication requires a value.",
   );
   readonly rootPasswordFile: ServerFlag<string> = flag(
     "root-password-file",

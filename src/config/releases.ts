@@ -52,6 +52,7 @@ const ADDED_FLAGS: readonly { readonly since: FirstReleases; readonly names: Reg
       "(connection|user)-limits",
       "(consistency-check|scrub)-interval",
       "audit-log",
+      "auth-legacy-access",
       "auto-(join|join-secret-file|leader-transfer|maintenance|repair)",
       "backup-.+",
       "console",

@@ -191,7 +191,7 @@ export class ClientPorts {
   open(member: Member, profiles: HttpHandler | undefined, tracing: Tracing | undefined): void {
     const { loaded, peerMetrics, clock } = this.#deps;
     const { config } = loaded;
-    const api = new Api(member, loaded.log);
+    const api = new Api(member, loaded.log, this.bufferBudget);
     const serverInfo = { runtimeVersion: goVersionText(), featureGates: featureGateStates(config) };
     const grpcMetrics = new GrpcMetrics(api.methods, {
       measuresLatency: config.metrics === "extensive",

@@ -11,8 +11,9 @@ import { findV2Keys } from "../server/snapshots/v2-data.ts";
 import { Members } from "../state/members.ts";
 import { FileRecords } from "../state/mvcc/file-records.ts";
 import { openDatabase } from "../storage/backup/backup.ts";
-import { memberPaths } from "../storage/data-dir.ts";
-import { wasLastAppliedByQuorate } from "../storage/schema.ts";
+import { localRecordsOf, memberPaths } from "../storage/data-dir.ts";
+import { Records } from "../storage/local-record-table.ts";
+import { AuthKey, Bucket, wasLastAppliedByQuorate } from "../storage/schema.ts";
 import { readV2Dump } from "../storage/snapshot/snapshots.ts";
 import { newestSnapshotsSteps, readLog } from "../storage/wal/read-log.ts";
 
@@ -20,6 +21,9 @@ export interface EtcdData {
   /** True if this member has peers, which may be too old to share a cluster with Quorate. */
   readonly needsFullStop: boolean;
   readonly v2Keys: readonly string[];
+  readonly isAuthEnabled: boolean;
+  /** True if the member would not start without --auth-legacy-access. */
+  readonly requiresLegacyAccess: boolean;
 }
 
 /**
@@ -41,7 +45,11 @@ export function inspectEtcdData(disk: Disk, { dataDir, walDir }: EtcdConfig): Et
     const entries = [...contents.smallAppliedEntries, ...contents.entries];
     const replay = { disk, snapDirectory: snap, snapshot, entries, appliedIndex: Infinity };
     const members = membersFromWal({ ...replay, maxLearners: Infinity }) ?? stored;
+    const isAuthEnabled = records.get(Bucket.auth, AuthKey.enabled)?.[0] === 1;
+    const hasStarted = localRecordsOf(disk, { dataDir, walDir: undefined }).read(Records.started);
     return {
+      isAuthEnabled,
+      requiresLegacyAccess: isAuthEnabled && stored.hasOldClients && !hasStarted,
       needsFullStop: members.all().length > 1 && needsFullStop(stored.clusterVersion),
       v2Keys: findV2Keys(readV2Dump(disk, snap, snapshot.index), entries),
     };

@@ -60,6 +60,8 @@ export interface LoadedConfig {
   readonly config: EtcdConfig;
   /** The settings that were given under their current names, such as "max-wals". */
   readonly settingNames: readonly string[];
+  /** Those of them that are on the command line. */
+  readonly commandLineNames: readonly string[];
   readonly log: ProcessLogger;
   /** The auth token provider selected by --auth-token. */
   readonly tokens: AuthOptions["tokens"];
@@ -120,6 +122,7 @@ const DEFAULT_LOGGER: LoggerOptions = { level: "info", format: "json", outputs: 
 export async function loadConfig(deps: ConfigDeps): Promise<LoadedConfig> {
   const values = new FlagValues();
   const positional = readCommandLine(deps, values);
+  const commandLineNames = values.names();
   const defaultLog = deps.makeLogger(DEFAULT_LOGGER);
   let log = defaultLog;
   let config: EtcdConfig | undefined;
@@ -150,7 +153,15 @@ export async function loadConfig(deps: ConfigDeps): Promise<LoadedConfig> {
   const initialCluster = memberInitialized
     ? new Map()
     : await prepareCluster(config, deps.resolve, log);
-  const loaded = { config, settingNames, log, ...secrets, memberInitialized, initialCluster };
+  const loaded = {
+    config,
+    settingNames,
+    commandLineNames,
+    log,
+    ...secrets,
+    memberInitialized,
+    initialCluster,
+  };
   const { autoJoin } = secrets;
   const aliasUrls = autoJoin && (await findAliasUrls(config, deps.resolve));
   return aliasUrls ? { ...loaded, autoJoin: { ...autoJoin, aliasUrls } } : loaded;

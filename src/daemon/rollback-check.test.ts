@@ -12,7 +12,11 @@ function findingsOf(version: string, settings: Settings, data: Partial<StoredDat
   const values = new FlagValues();
   for (const [name, text] of Object.entries(settings)) values.parse(findFlag(name)!, text);
   const findings = { errors: new Set<string>(), warnings: new Set<string>() };
-  const loaded = { config: buildConfig(values, "flags"), settingNames: values.names() };
+  const loaded = {
+    config: buildConfig(values, "flags"),
+    settingNames: values.names(),
+    commandLineNames: [],
+  };
   checkRollback(version, loaded, { clusterVersion: "3.5.0", sizeBytes: 1e6, ...data }, findings);
   return { errors: [...findings.errors].join("\n"), warnings: [...findings.warnings].join("\n") };
 }
@@ -22,6 +26,7 @@ const NAMES = { "peer-cert-allowed-cn": "n1,n2" };
 const CASES: readonly [string, Settings, Partial<StoredData>, RegExp][] = [
   ["3.5.1", { "snapshot-count": "5000", "peer-cert-allowed-cn": "member" }, {}, NONE],
   ["3.4.23", {}, {}, NONE],
+  ["3.5.1", { "auth-legacy-access": "allow" }, {}, NONE],
   ["3.5", {}, {}, /needs a release/],
   ["3.3.27", {}, {}, /needs a release/],
   ["3.7.5", { "auto-repair": "false" }, {}, /not have --auto-repair \(ETCD_AUTO_REPAIR\)/],

@@ -37,7 +37,11 @@ export interface StoredData {
  */
 export function checkRollback(
   version: string,
-  { config, settingNames }: Pick<LoadedConfig, "config" | "settingNames">,
+  {
+    config,
+    settingNames,
+    commandLineNames,
+  }: Pick<LoadedConfig, "config" | "settingNames" | "commandLineNames">,
   data: StoredData,
   findings: Findings,
 ): string {
@@ -45,8 +49,12 @@ export function checkRollback(
     findings.errors.add("--rollback needs a release of etcd from 3.4 to 3.7, such as 3.5.1");
     return "";
   }
+  // This setting only preserves what etcd does, and etcd ignores it unless it is a flag.
+  const names = settingNames.filter(
+    (name) => name !== "auth-legacy-access" || commandLineNames.includes(name),
+  );
   const errors = [
-    ...missingFlagErrors(version, settingNames),
+    ...missingFlagErrors(version, names),
     ...nameListErrors(version, config),
     ...quotaErrors(config, data),
     ...dataVersionErrors(version, data),

@@ -26,12 +26,13 @@ import { RevocationList } from "../net/tls/revocation.ts";
 import { tlsErrorText } from "../net/tls/tls-error-text.ts";
 import { trialHandshake } from "../net/tls/trial-handshake.ts";
 import { namesakesOf, rivalsOf } from "../net/tls/trust-store.ts";
+import { MISSING_LEGACY_ACCESS } from "../server/auth/legacy-access.ts";
 import { isS3Location } from "../server/backup/backup-store.ts";
 import { FULL_STOP_ADVICE } from "../server/cluster/version-monitor.ts";
 import { V2DataError } from "../server/snapshots/v2-data.ts";
 import { memberPaths } from "../storage/data-dir.ts";
 import { hasSecureClientUrl } from "./config/port-tls.ts";
-import { inspectEtcdData } from "./etcd-data.ts";
+import { type EtcdData, inspectEtcdData } from "./etcd-data.ts";
 import { type ConfigDeps, type LoadedConfig, loadConfig, StartupAborted } from "./load-config.ts";
 import { checkRollback, readStoredData } from "./rollback-check.ts";
 import { LeveledLogger, logFileOf } from "./telemetry/logger.ts";
@@ -57,7 +58,11 @@ export type Plan =
   | {
       readonly kind: "migration";
       /** Checks the running cluster, and returns how to migrate. */
-      readonly checkCluster: (config: EtcdConfig, findings: Findings) => Promise<string>;
+      readonly checkCluster: (
+        config: EtcdConfig,
+        findings: Findings,
+        data: EtcdData | undefined,
+      ) => Promise<string>;
     }
   | { readonly kind: "rollback"; readonly version: string };
 
@@ -112,8 +117,8 @@ async function checkPlan(
     return "";
   }
   if (plan.kind === "migration") {
-    checkEtcdData(disk, config, { ...findings, isMigration: true });
-    return plan.checkCluster(config, findings);
+    const data = checkEtcdData(disk, config, { ...findings, isMigration: true });
+    return plan.checkCluster(config, findings, data);
   }
   try {
     return checkRollback(plan.version, loaded, readStoredData(disk, config), findings);
@@ -248,15 +253,22 @@ function checkEtcdData(
   disk: Disk,
   config: EtcdConfig,
   { errors, warnings, isMigration }: Findings & { readonly isMigration: boolean },
-): void {
+): EtcdData | undefined {
   try {
-    const { v2Keys = [], needsFullStop } = inspectEtcdData(disk, config) ?? {};
+    const data = inspectEtcdData(disk, config);
+    const { v2Keys = [], needsFullStop, requiresLegacyAccess } = data ?? {};
     if (v2Keys.length > 0 && !config.discardsV2Data) errors.add(new V2DataError(v2Keys).message);
     // Without --migration, the question is whether this one member can be restarted.
     if (needsFullStop && !isMigration) errors.add(FULL_STOP_ADVICE);
+    // With --migration, the running etcd is asked which value to recommend.
+    if (requiresLegacyAccess && config.legacyAccess === undefined && !isMigration) {
+      errors.add(MISSING_LEGACY_ACCESS);
+    }
+    return data;
   } catch (error) {
     const text = `failed to check the data's version and v2 keys: ${(error as Error).message}`;
     (isMigration ? errors : warnings).add(text);
+    return undefined;
   }
 }
 

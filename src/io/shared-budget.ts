@@ -4,7 +4,8 @@
 // Three limiters apply to the whole member. They differ in what can be done when memory runs out:
 //
 //   SharedBudget  evicts   Memory that only a client can release: partial requests, unread
-//                          responses, open streams. Clients cannot exhaust memory by stalling.
+//                          responses, open streams, and requests that wait before a login.
+//                          Clients cannot exhaust memory by stalling.
 //   ResponseMemoryLimiter
 //                 delays   Responses under construction (api/common/response-memory.ts). They
 //                          finish without the client's help, so they can wait for one another.

@@ -29,6 +29,11 @@ export function clientNetworkOf(address = ""): string {
   return [...groups, ...new Array<string>(Math.max(0, missing)).fill("0")].slice(0, 4).join(":");
 }
 
+/** Like `clientNetworkOf`, for a result of `remoteAddressOf`. */
+export function networkOfRemoteAddress(remoteAddress: string): string {
+  return clientNetworkOf(remoteAddress.replace(/^\[|\]?:\d+$/g, ""));
+}
+
 const clientNames = new WeakMap<Duplex, string>();
 
 /** Records the common name of a client whose certificate has passed all checks. */

@@ -2,6 +2,7 @@
 // to a member (the upstream stream), and concurrent keep-alives for the same lease share one
 // request. If the member fails, pending keep-alives are resent to another member.
 
+import { KeyedMap } from "../base/keyed-map.ts";
 import type { CallEngine, CallOptions, MessageStream } from "../client/rpc/call-engine.ts";
 import { Lease } from "../client/rpc/lease.ts";
 import { delay } from "../io/io.ts";
@@ -34,7 +35,7 @@ interface PendingKeepAlive {
 
 export class KeepAliveCoalescer {
   readonly #engine: CallEngine;
-  readonly #streams = new Map<string, UpstreamKeepAlive>();
+  readonly #streams = new KeyedMap<string, UpstreamKeepAlive>();
 
   constructor(engine: CallEngine) {
     this.#engine = engine;
@@ -95,7 +96,7 @@ class UpstreamKeepAlive {
   readonly #engine: CallEngine;
   readonly #options: CallOptions;
   /** Pending keep-alives by lease ID. */
-  readonly #pending = new Map<bigint, PendingKeepAlive>();
+  readonly #pending = new KeyedMap<bigint, PendingKeepAlive>();
   #stream: MessageStream<LeaseKeepAliveRequestInit, LeaseKeepAliveResponse> | undefined;
   #isRunning = false;
   readonly #closed = new AbortController();

@@ -101,6 +101,7 @@ export const Records: {
   readonly owner: LocalRecord<string>;
   readonly evicted: LocalRecord<StoredEviction>;
   readonly peerTls: LocalRecord<StoredPeerTls>;
+  readonly started: LocalRecord<true>;
   readonly restored: LocalRecord<StoredRestore>;
   readonly incarnation: LocalRecord<StoredAdmissions>;
   readonly provenance: LocalRecord<StoredProvenance>;
@@ -158,6 +159,14 @@ export const Records: {
     belongsTo: "directory",
     ifCorrupted: { action: "discard", effect: "the next startup writes it again" },
     isRewritten: true,
+  },
+  started: {
+    fileName: "quorate-started",
+    version: 1,
+    description:
+      "That Quorate has started here before, so that [`--auth-legacy-access`](../COMPATIBILITY.md#calls-without-a-login) is no longer required",
+    belongsTo: "directory",
+    ifCorrupted: { action: "assume", value: true, effect: "the setting is not required" },
   },
   restored: {
     fileName: "quorate-restored",

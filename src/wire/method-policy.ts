@@ -17,9 +17,9 @@ interface MethodDeclaration {
   readonly permission: "anyone" | "messages" | "user" | "admin";
   /**
    * Set this if clients of etcd 3.4 and 3.5 call the method without logging in, and the response
-   * reveals no keys. A cluster from those versions then requires no user. Default: false.
+   * reveals no keys. --auth-legacy-access=allow then requires no user. Default: false.
    */
-  readonly isOpenToOldClients?: boolean;
+  readonly isLegacyCall?: boolean;
   /**
    * Which limit of a throttle applies to a call. With "by-request", the handler decides after it
    * has read the request (see `Admission.throttleAndWrite`).
@@ -171,7 +171,7 @@ export const METHOD_DECLARATIONS: Readonly<Record<string, MethodDeclaration>> = 
   // Patroni before 4.0.8 lists the members before it logs in.
   [Paths.Cluster.MemberList]: {
     permission: "user",
-    isOpenToOldClients: true,
+    isLegacyCall: true,
     throttledAs: "never",
     routes: ["/v3/cluster/member/list"],
   },
@@ -185,7 +185,7 @@ export const METHOD_DECLARATIONS: Readonly<Record<string, MethodDeclaration>> = 
   },
   [Paths.Maintenance.Status]: {
     permission: "user",
-    isOpenToOldClients: true,
+    isLegacyCall: true,
     throttledAs: "never",
     routes: ["/v3/maintenance/status"],
     isServedByLearner: true,
@@ -457,7 +457,7 @@ export function policyOf(path: string): MethodPolicy {
   const {
     permission,
     throttledAs,
-    isOpenToOldClients = false,
+    isLegacyCall = false,
     isServedByLearner = false,
     hasCallerLimits = true,
   } = declaration;
@@ -466,7 +466,7 @@ export function policyOf(path: string): MethodPolicy {
   return {
     path,
     permission,
-    isOpenToOldClients,
+    isLegacyCall,
     throttledAs,
     isServedByLearner,
     hasCallerLimits,

@@ -13,7 +13,7 @@ import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../../src/client/rpc/client.ts";
 import { etcdBinary, stockBinaries } from "../../tools/stock.ts";
-import { operatorOf } from "../compat/cluster/operator.ts";
+import { legacyAccessAdvice, operatorOf } from "../compat/cluster/operator.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
 import { type ClusterMember, ProcessCluster } from "../support/process-cluster.ts";
 import { eventually, until } from "../support/until.ts";
@@ -162,7 +162,13 @@ async function run(directory: string, bins: readonly string[], program: string):
   const forEach = (action: (database: Database) => Promise<void>) =>
     Promise.all(databases.map(action));
   const steps = {
-    migration: () => restartEach(cluster, program),
+    async migration() {
+      for (const member of isOurs ? cluster.members : []) {
+        const setting = await legacyAccessAdvice(member, { ETCDCTL_USER: `root:${PASSWORD}` });
+        member.env = { ...member.env, ...setting };
+      }
+      await restartEach(cluster, program);
+    },
     "startup of the replicas": () => forEach((database) => database.startReplica()),
     history: () => writeHistory(cluster, /* isCompacted */ isOurs),
     "rolling restart": () => restartEach(cluster, program),

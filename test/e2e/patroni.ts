@@ -14,7 +14,7 @@ import { dirname, join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 import { etcdBinary } from "../../tools/stock.ts";
-import { operatorOf } from "../compat/cluster/operator.ts";
+import { legacyAccessAdvice, operatorOf } from "../compat/cluster/operator.ts";
 import { guideCode } from "../support/guide.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
 import { ProcessCluster } from "../support/process-cluster.ts";
@@ -153,12 +153,15 @@ class Scenario {
   /** Large values stand in for years of Patroni's updates. */
   async outOfSpace(): Promise<void> {
     await this.#shell("while yes | head -c 1000000 | etcdctl put /service/old/status; do :; done");
-    const { ctl, validate } = operatorOf(this.#cluster.members[0]!, {
-      ETCDCTL_USER: "root:secret",
-    });
+    const { members } = this.#cluster;
+    const login = { ETCDCTL_USER: "root:secret" };
+    const { ctl } = operatorOf(members[0]!, login);
     assert.match(await ctl("status"), /^2 CRITICAL.*etcdctl du.*etcdctl reclaim/s);
     assert.match(await ctl("du"), /^0 .* MB .*\/service\/old\//s);
     assert.match(await ctl("reclaim --yes"), /^0 .*accepts writes/s);
+    const setting = await legacyAccessAdvice(members[0]!, login);
+    for (const member of members) member.env = { ...member.env, ...setting };
+    const { validate } = operatorOf(members[0]!, { ...login, ...setting });
     assert.match(await validate("--migration"), /^0 READY.*one member at a time/);
     await until("pg1 leads", () => this.nodes[0].isPrimary());
   }

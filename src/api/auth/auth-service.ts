@@ -6,7 +6,8 @@ import { MoveCounter, sortIndexes } from "../../base/incremental-sort.ts";
 import { STEP_US, type Steps } from "../../base/job.ts";
 import { compareUtf8 } from "../../base/utf8-order.ts";
 import type { WriteAdmission } from "../../server/admission/admission.ts";
-import type { Authentication } from "../../server/auth/authentication.ts";
+import type { Authentication, Login } from "../../server/auth/authentication.ts";
+import { HeldRequest, type RequestBudget } from "../../server/auth/held-request.ts";
 import type { ReadBarrier } from "../../server/replication/reads.ts";
 import { type AuthStore, checkName, ROOT } from "../../state/auth/auth-store.ts";
 import { isValidRange, keyRangeOf } from "../../state/auth/role-permissions.ts";
@@ -44,6 +45,7 @@ interface AuthBackend extends ServiceContext {
   readonly admission: WriteAdmission;
   readonly reads: ReadBarrier;
   readonly auth: Authentication;
+  readonly budget: RequestBudget;
   /** Users and roles, for reading only. */
   readonly authStore: AuthStore;
 }
@@ -76,13 +78,12 @@ export function authMethods(member: AuthBackend): [string, Method][] {
     unaryRpc(Paths.Auth.UserChangePassword, (call, request) =>
       changePassword(member, call, request),
     ),
-    unaryRpc(Paths.Auth.Authenticate, (call, { name, password }, respond) => {
-      afterReadBarrier(member, call, () => {
-        member.auth.logIn(call, name, password, (result) => {
-          if (result instanceof RpcError) call.fail(result);
-          else respond({ header: member.headers.encode(result.revision), token: result.token });
-        });
-      });
+    unaryRpc(Paths.Auth.Authenticate, (call, { name, password }, send) => {
+      const respond = (token: string, revision: number): void =>
+        send({ header: member.headers.encode(revision), token });
+      // A string takes up to two bytes per code unit.
+      const sizeBytes = 2 * (name.length + password.length);
+      logIn(member, new HeldRequest(member.budget, { call, name, password, respond }, sizeBytes));
     }),
     unaryRpc(Paths.Auth.AuthStatus, (call, _request, respond) => {
       afterReadBarrier(member, call, () => {
@@ -105,6 +106,11 @@ export function authMethods(member: AuthBackend): [string, Method][] {
       afterReadBarrier(member, call, () => sendRole(member, call, role));
     }),
   ];
+}
+
+function logIn({ auth, reads }: AuthBackend, held: HeldRequest<Login>): void {
+  const ready = (): void => auth.logIn(held);
+  if (reads.readyOrWait({ ready, fail: (error) => held.take()?.call.fail(error) })) ready();
 }
 
 /** Returns a method that lists all names in database (UTF-8 byte) order. */

@@ -112,6 +112,15 @@ test("a deleted user who still has a valid certificate is locked out", () => {
   assert.deepEqual(lockedOutAfter(authMember, 10, read), ["ann"]);
 });
 
+test("a browser's certificate does not authenticate a web page", () => {
+  const authMember = startMemberWithAuth({ auth: { ...DEFAULT_AUTH, clientCertAuth: true } });
+  const call = Object.assign(new FakeUnary({ origin: "https://app.example" }), {
+    clientInfo: new ClientInfo("h:1", "ann"),
+  });
+  authMember.served.complete(KV.Range, encodeRangeRequest({ key: bytes("a") }), call);
+  assert.equal(call.error, Errors.UserEmpty);
+});
+
 test("installing a snapshot invalidates all tokens and cancels unauthorized watches", () => {
   const authMember = startMemberWithAuth();
   const { call } = authMember.watch("ann", { key: bytes("a") });

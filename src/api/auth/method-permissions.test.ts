@@ -67,10 +67,9 @@ test("streams that open without authentication check permissions on each message
   assert.equal(call.error, Errors.UserEmpty);
 });
 
-test("a cluster from etcd 3.5 opens only the member list, the status and renewals to anyone", () => {
-  const cluster = TestCluster.started({ size: 1, auth: true });
+test("--auth-legacy-access=allow opens only the member list, the status and renewals", () => {
+  const cluster = TestCluster.started({ size: 1, auth: true, options: { legacyAccess: "allow" } });
   const authMember = cluster.auth;
-  cluster.member(1).state.members.setClusterVersion("3.5.0");
   for (const metadata of [{}, { authorization: "Bearer abcdefghijklmnop.12" }]) {
     authMember.metadata = () => metadata;
     const open = Object.entries(METHOD_DECLARATIONS)

@@ -8,6 +8,7 @@
 //   progress → the revision up to which all of the stream's watchers are synced (ID -1)
 
 import { Fifo } from "../../base/fifo.ts";
+import { KeyedSet } from "../../base/keyed-map.ts";
 import { latin1 } from "../../base/latin1.ts";
 import type { Timer } from "../../io/io.ts";
 import type { Authentication } from "../../server/auth/authentication.ts";
@@ -110,7 +111,8 @@ class WatchCall implements StreamHandler, AuthorizedCall {
    */
   #queued: Fifo<QueuedRequest> | undefined;
   #queuedBytes = 0;
-  #isCatchingUp = false;
+  /** The request that waits in `#catchUp`. It is a field, so that canceling frees its memory. */
+  #deniedRequest: WatchCreateRequest | undefined;
   /** The number of catch-ups started so far, which is also the latest one's sequence number. */
   #catchUpCount = 0;
   /** The sequence number of the last catch-up that succeeded. */
@@ -124,7 +126,7 @@ class WatchCall implements StreamHandler, AuthorizedCall {
     member.activity.watchCalls.add(this);
     // The callback reports a watcher that was removed because its next revision was compacted.
     this.stream = member.watch.openStream(call, (id, compactRevision) => {
-      const compactedIds = (this.#compactedIds ??= new Set()).add(id);
+      const compactedIds = (this.#compactedIds ??= new KeyedSet()).add(id);
       if (compactedIds.size > MAX_COMPACTED_IDS)
         compactedIds.delete(compactedIds.values().next().value!);
       // As in etcd, the header has no revision.
@@ -169,6 +171,7 @@ class WatchCall implements StreamHandler, AuthorizedCall {
 
   onCancel(): void {
     this.#queued = undefined;
+    this.#deniedRequest = undefined;
     this.#charge(-this.#queuedBytes);
     this.#timer?.cancel();
     this.#reauthorizer.delete(this);
@@ -202,17 +205,20 @@ class WatchCall implements StreamHandler, AuthorizedCall {
    * barrier), and then repeats the permission check and handles the create request. The user or
    * role may be in entries that were not applied yet. Later requests are queued meanwhile.
    */
-  #catchUp({ ...request }: WatchCreateRequest): void {
+  #catchUp(request: WatchCreateRequest): void {
     // Copy the key and range end, because the decoded request points into the socket's read buffer.
-    request.key = request.key.slice();
-    request.rangeEnd = request.rangeEnd.slice();
+    const [key, rangeEnd] = [new Uint8Array(request.key), new Uint8Array(request.rangeEnd)];
+    const sizeBytes = key.length + rangeEnd.length + 8 * request.filters.length;
+    this.#deniedRequest = { ...request, key, rangeEnd };
+    this.#charge(sizeBytes);
     this.#queued ??= new Fifo();
-    this.#isCatchingUp = true;
     this.#catchUpCount++;
     const resume = (): void => {
-      this.#isCatchingUp = false;
-      if (this.stream.isClosed) return;
-      this.#create(request, this.#authorize(request));
+      const denied = this.#deniedRequest;
+      this.#deniedRequest = undefined;
+      if (denied === undefined || this.stream.isClosed) return;
+      this.#charge(-sizeBytes);
+      this.#create(denied, this.#authorize(denied));
       this.#handleQueuedRequests();
     };
     const ready = (): void => {
@@ -224,7 +230,7 @@ class WatchCall implements StreamHandler, AuthorizedCall {
 
   /** Handles queued requests in order, until one of them needs another read barrier. */
   #handleQueuedRequests(): void {
-    for (let count = 0; this.#queued !== undefined && !this.#isCatchingUp; count++) {
+    for (let count = 0; this.#queued !== undefined && this.#deniedRequest === undefined; count++) {
       if (this.#queued.length === 0) this.#queued = undefined;
       else if (count === REPLAY_BATCH_SIZE) {
         this.#member.clock.jobs.clients.enqueue(() => this.#handleQueuedRequests());

@@ -29,9 +29,9 @@ export function clientDifferences({ versions, hasGateway, hasUsers }: ClusterFac
     isBefore("3.5") &&
       "JSON clients get HTTP 400 instead of 412 for a failed precondition, and /config/local/log is gone",
     hasUsers &&
-      "with authentication, every request needs a login, except that anyone can list the members, " +
-        "get a member's status and renew a lease. Compacting, disarming an alarm and moving the " +
-        "leader need the root role, and listing leases or their keys needs permission for those keys",
+      "with authentication, every request needs a login, except as --auth-legacy-access allows. " +
+        "Compacting, disarming an alarm and moving the leader need the root role, and listing " +
+        "leases or their keys needs permission for those keys",
   ];
   return differences
     .filter((text) => text !== false)

@@ -13,6 +13,7 @@ import { Kv } from "../../client/rpc/kv.ts";
 import { Lease } from "../../client/rpc/lease.ts";
 import type { EtcdConfig } from "../../config/flags.ts";
 import { urlTexts } from "../../config/urls.ts";
+import type { EtcdData } from "../../daemon/etcd-data.ts";
 import type { Findings } from "../../daemon/validate.ts";
 import { monotonicMs } from "../../io/system-clock.ts";
 import { needsFullStop } from "../../server/cluster/version-monitor.ts";
@@ -29,6 +30,7 @@ import { checkCluster } from "../etcdctl/commands/admin/status.ts";
 import { CtlSession } from "../etcdctl/session/ctl-session.ts";
 import { defineGlobals } from "../etcdctl/session/globals.ts";
 import { clientDifferences } from "./client-differences.ts";
+import { probeLegacyAccess, reportLegacyAccess } from "./legacy-access-check.ts";
 
 /** A comparison is repeated if a write may have come between two members' responses. */
 const COMPARISON_ATTEMPTS = 8;
@@ -42,7 +44,11 @@ interface Voter {
 /** Returns a part of a member's state as text, which is equal if the state is. */
 type StateReader = (voter: Voter) => Promise<string>;
 
-export async function checkMigration(config: EtcdConfig, findings: Findings): Promise<string> {
+export async function checkMigration(
+  config: EtcdConfig,
+  findings: Findings,
+  data: EtcdData | undefined,
+): Promise<string> {
   const { errors, warnings } = findings;
   const session = openSession(config);
   try {
@@ -63,7 +69,13 @@ export async function checkMigration(config: EtcdConfig, findings: Findings): Pr
     ) {
       warnings.add("no member at the endpoints has this configuration's peer URL");
     }
-    await compareVoters(session, report, findings);
+    const voters = await connectToVoters(session, report, findings);
+    if (voters.length > 1) await compareVoters(session, voters, findings);
+    if (data?.isAuthEnabled) {
+      const connections = voters.map(({ connection }) => connection);
+      const observed = await probeLegacyAccess(connections, session.callOptions);
+      reportLegacyAccess(observed, config, { ...findings, isRequired: data.requiresLegacyAccess });
+    }
     const facts = {
       versions: report.members.filter(runsEtcd).map(({ etcdVersion }) => etcdVersion),
       hasGateway: config.enableGrpcGateway,
@@ -117,11 +129,11 @@ function procedureOf({ members }: HealthReport): string {
     : `${from}, replace one member at a time.`;
 }
 
-async function compareVoters(
+async function connectToVoters(
   session: CtlSession,
   report: HealthReport,
   findings: Findings,
-): Promise<void> {
+): Promise<Voter[]> {
   const voters: Voter[] = [];
   for (const member of report.members) {
     const name = displayName(member);
@@ -138,7 +150,14 @@ async function compareVoters(
         connection: await session.clientFor(endpoint, { onFailure() {} }),
       });
   }
-  if (voters.length === 1) return;
+  return voters;
+}
+
+async function compareVoters(
+  session: CtlSession,
+  voters: readonly Voter[],
+  findings: Findings,
+): Promise<void> {
   const parts: Record<string, (attempt: number) => Promise<StateReader>> = {
     keys: (attempt) => keysReader(session, voters, attempt),
     leases: () => leasesReader(session, voters),

@@ -8,7 +8,7 @@
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Random } from "../../io/io.ts";
 import { type Task, waitFor } from "../../io/task.ts";
-import { clientNetworkOf } from "../../net/remote-address.ts";
+import { networkOfRemoteAddress } from "../../net/remote-address.ts";
 import type { AuthStoreListener } from "../../state/auth/auth-store.ts";
 import {
   type AuthInfo,
@@ -22,12 +22,14 @@ import type { State } from "../../state/state.ts";
 import { Errors } from "../../wire/errors.ts";
 import { encodeInternalAuthenticateRequest } from "../../wire/generated/messages/raft-internal.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
-import type { Caller } from "../../wire/rpc.ts";
+import type { Caller, UnaryCall } from "../../wire/rpc.ts";
 import { RpcError, RpcFailure } from "../../wire/status.ts";
 import { type AuthOptions, DEFAULT_AUTH } from "../options.ts";
 import type { Waiter } from "../replication/proposals.ts";
 import { identify } from "../usage/client-identity.ts";
+import type { HeldRequest } from "./held-request.ts";
 import { JwtTokens } from "./jwt.ts";
+import { type LegacyAccess, LegacyRejections } from "./legacy-access.ts";
 import type { Lockouts } from "./lockouts.ts";
 import { type PasswordHasher, Passwords } from "./passwords.ts";
 import { SimpleTokens } from "./simple-tokens.ts";
@@ -40,6 +42,13 @@ type CallCredentials = Pick<Caller, "metadata" | "transport"> & {
     readonly isCertificateLogin?: boolean;
   };
 };
+
+export interface Login {
+  readonly call: UnaryCall;
+  readonly name: string;
+  readonly password: string;
+  readonly respond: (token: string, revision: number) => void;
+}
 
 const LETTERS = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 /** @fixed Part of etcd's token format. */
@@ -77,7 +86,10 @@ interface AuthenticationDeps {
   readonly state: State;
   /** Proposes logins. */
   readonly admission: { writeInternal(field: number, request: Uint8Array, waiter: Waiter): void };
-  readonly options: { readonly auth?: AuthOptions | undefined };
+  readonly options: {
+    readonly auth?: AuthOptions | undefined;
+    readonly legacyAccess?: LegacyAccess | undefined;
+  };
   readonly hasher: PasswordHasher | undefined;
   readonly lockouts: Omit<Lockouts, "list">;
   /** Returns the versions that the peers are known to run, such as "3.5.1". */
@@ -93,11 +105,13 @@ export class Authentication implements AuthStoreListener {
   readonly #simpleTokens: SimpleTokens;
   readonly #jwt: JwtTokens | undefined;
   readonly #passwords: Passwords;
+  readonly #legacyRejections: LegacyRejections;
 
   constructor(deps: AuthenticationDeps) {
     const { state, options } = deps;
     this.#deps = deps;
     this.#options = options.auth ?? DEFAULT_AUTH;
+    this.#legacyRejections = new LegacyRejections(deps.log);
     this.#random = deps.random.fork("auth");
     const { tokens, simpleTokenTtlMs, bcryptCost } = this.#options;
     this.#simpleTokens = new SimpleTokens(simpleTokenTtlMs);
@@ -114,6 +128,17 @@ export class Authentication implements AuthStoreListener {
   /** True when authentication is enabled and calls need a user. */
   get isEnabled(): boolean {
     return this.#deps.state.authStore.isEnabled;
+  }
+
+  /** True if the calls that legacy-access.ts lists need no login. */
+  get allowsLegacyAccess(): boolean {
+    return this.#deps.options.legacyAccess === "allow";
+  }
+
+  /** Records the final rejection of such a call, so that an operator can find the setting. */
+  recordLegacyRejection(method: string, { clientInfo }: Caller, error: RpcError): void {
+    if (this.#deps.state.members.hasOldClients)
+      this.#legacyRejections.record(method, clientInfo, error);
   }
 
   /**
@@ -135,7 +160,7 @@ export class Authentication implements AuthStoreListener {
     if (token !== undefined) return this.#findUserByToken(token) ?? Errors.InvalidAuthToken;
     const { commonName, isCertificateLogin } = call.clientInfo;
     if (!this.#options.clientCertAuth || commonName === "") return NO_USER;
-    if (isCertificateLogin !== true && isViaGateway(call)) return NO_USER;
+    if (isCertificateLogin !== true && isViaIntermediary(call)) return NO_USER;
     return { username: commonName, authRevision: authStore.revision };
   }
 
@@ -219,10 +244,10 @@ export class Authentication implements AuthStoreListener {
    * needs permission for all keys of the lease.
    */
   checkRenewal(call: CallCredentials, lease: bigint): Authorization {
-    const { leases, members, permissions } = this.#deps.state;
+    const { leases, permissions } = this.#deps.state;
     // etcd 3.4 and early 3.5 never check a renewal, so their clients do not replace an expired
     // token for one. Patroni 3.0 would demote its primary instead.
-    if (!this.isEnabled || members.hasOldClients) return null;
+    if (!this.isEnabled || this.allowsLegacyAccess) return null;
     const authInfo = this.identify(call);
     if (authInfo instanceof RpcError) return authInfo;
     if (authInfo.username === "") return Errors.UserEmpty;
@@ -251,54 +276,63 @@ export class Authentication implements AuthStoreListener {
   }
 
   /**
-   * Verifies a user name and password and returns a token. The login goes through Raft, so that all
-   * members know the token. The password is never written to the Raft log.
+   * Verifies a user name and password and responds with a token. The login goes through Raft, so
+   * that all members know the token. The password is never written to the Raft log.
    */
-  logIn(
-    call: CallCredentials,
-    name: string,
-    password: string,
-    done: (result: { readonly token: string; readonly revision: number } | RpcError) => void,
-    attempt = 1,
-  ): void {
-    const { state, admission, log, clock } = this.#deps;
-    const { authStore } = state;
-    if (!authStore.isEnabled) {
-      done(Errors.AuthNotEnabled);
+  logIn(held: HeldRequest<Login>, attempt = 1): void {
+    if (held.request === undefined) return;
+    if (!this.isEnabled) {
+      held.take()?.call.fail(Errors.AuthNotEnabled);
       return;
     }
+    // The callback must not refer to these values, because `held` may drop them while it waits.
+    const { call, name, password } = held.request;
     this.#passwords.check(name, password, callerNetworkOf(call), (error) => {
-      if (error !== null) {
-        const fields = { user: name.slice(0, MAX_LOGGED_NAME_LENGTH), error: error.message };
-        log.warn("invalid authentication was requested", fields);
-        // An overloaded member has not checked the password.
-        if (error !== Errors.RequestTooManyRequests) {
-          const client = identify({ ...call.clientInfo, agent: "" }, fields.user);
-          this.#deps.lockouts.onRejected("password", client, error.message);
+      if (error === null) this.#issueToken(held, attempt);
+      else this.#rejectLogin(held.take(), error);
+    });
+  }
+
+  #rejectLogin(login: Login | undefined, error: RpcError): void {
+    if (login === undefined) return;
+    const { call, name } = login;
+    // A substring would keep the whole name in memory.
+    const user = Buffer.from(name.slice(0, MAX_LOGGED_NAME_LENGTH)).toString();
+    this.#deps.log.warn("invalid authentication was requested", { user, error: error.message });
+    // An overloaded member has not checked the password.
+    if (error !== Errors.RequestTooManyRequests) {
+      const client = identify({ ...call.clientInfo, agent: "" }, user);
+      this.#deps.lockouts.onRejected("password", client, error.message);
+    }
+    call.fail(error);
+  }
+
+  /** Completes a login whose password has been verified. */
+  #issueToken(held: HeldRequest<Login>, attempt: number): void {
+    if (held.request === undefined) return;
+    const { state, admission, clock } = this.#deps;
+    const { name } = held.request;
+    const fail = (error: RpcError): void => held.take()?.call.fail(error);
+    const verifiedHash = this.#storedPasswordHash(name);
+    const simpleToken = this.#options.tokens === "simple" ? this.#randomLetters() : "";
+    const body = encodeInternalAuthenticateRequest({ name, simpleToken });
+    admission.writeInternal(RequestField.Authenticate, body, {
+      settle: ({ error: rejection, index, revision }) => {
+        const authInfo = { username: name, authRevision: state.authStore.revision };
+        if (rejection !== null) fail(rejection);
+        else if (this.#storedPasswordHash(name) !== verifiedHash) {
+          if (attempt === MAX_LOGIN_ATTEMPTS) fail(Errors.AuthFailed);
+          else this.logIn(held, attempt + 1);
+        } else if (simpleToken !== "") {
+          const isEarly = this.#deps.peerVersions().some((version) => EARLY_35.test(version));
+          held.take()?.respond(simpleTokenText(simpleToken, isEarly ? index + 1 : index), revision);
+        } else {
+          const token = this.#jwt?.issue(authInfo, clock.wallMs()) ?? "";
+          if (token instanceof RpcError) fail(token);
+          else held.take()?.respond(token, revision);
         }
-        done(error);
-        return;
-      }
-      const verifiedHash = this.#storedPasswordHash(name);
-      const simpleToken = this.#options.tokens === "simple" ? this.#randomLetters() : "";
-      const body = encodeInternalAuthenticateRequest({ name, simpleToken });
-      admission.writeInternal(RequestField.Authenticate, body, {
-        settle: ({ error: rejection, index, revision }) => {
-          const authInfo = { username: name, authRevision: authStore.revision };
-          if (rejection !== null) done(rejection);
-          else if (this.#storedPasswordHash(name) !== verifiedHash) {
-            if (attempt === MAX_LOGIN_ATTEMPTS) done(Errors.AuthFailed);
-            else this.logIn(call, name, password, done, attempt + 1);
-          } else if (simpleToken !== "") {
-            const isEarly = this.#deps.peerVersions().some((version) => EARLY_35.test(version));
-            done({ token: simpleTokenText(simpleToken, isEarly ? index + 1 : index), revision });
-          } else {
-            const token = this.#jwt?.issue(authInfo, clock.wallMs()) ?? "";
-            done(token instanceof RpcError ? token : { token, revision });
-          }
-        },
-        fail: done,
-      });
+      },
+      fail,
     });
   }
 
@@ -346,11 +380,16 @@ export class Authentication implements AuthStoreListener {
 }
 
 /**
- * Reports whether the call comes through a JSON gateway. The certificate is then the gateway's and
- * does not identify the user. Gateways, including etcd's, add this metadata.
+ * Reports whether the certificate may belong to someone other than the caller. That is so for a
+ * JSON gateway, which adds this metadata as etcd's does, and for a browser, which sends its
+ * certificate on behalf of any web page.
  */
-function isViaGateway(call: CallCredentials): boolean {
-  return call.transport === "gateway" || call.metadata("grpcgateway-accept") !== undefined;
+function isViaIntermediary(call: CallCredentials): boolean {
+  return (
+    call.transport === "gateway" ||
+    call.metadata("grpcgateway-accept") !== undefined ||
+    call.metadata("origin") !== undefined
+  );
 }
 
 /** Returns the token for which etcd 3.5.0 to 3.5.2 would have issued `text`. */
@@ -359,7 +398,7 @@ function fromEarlyToken(text: string): string {
 }
 
 function callerNetworkOf({ clientInfo }: CallCredentials): string {
-  return clientNetworkOf(clientInfo.remoteAddress.replace(/^\[|\]?:\d+$/g, ""));
+  return networkOfRemoteAddress(clientInfo.remoteAddress);
 }
 
 // The fallback for members without a password hasher. Every password login fails.

@@ -11,6 +11,7 @@
 
 import { createHmac } from "node:crypto";
 import { FairQueue } from "../../base/fair-queue.ts";
+import { KeyedMap } from "../../base/keyed-map.ts";
 import type { Random } from "../../io/io.ts";
 import { type AuthStore, NO_PASSWORD_USER_ERROR } from "../../state/auth/auth-store.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -69,9 +70,9 @@ export class Passwords {
   readonly #deps: PasswordsDeps;
   readonly #hmacKey: Uint8Array;
   /** Maps a user name to the `#cacheKey` of the password that was last verified. */
-  #verified = new Map<string, string>();
+  #verified = new KeyedMap<string, string>();
   /** Calls that wait for the same check: same user, password and hash. */
-  readonly #inFlight = new Map<string, PasswordDone[]>();
+  readonly #inFlight = new KeyedMap<string, PasswordDone[]>();
   /** Queued jobs by host. */
   readonly #queue = new FairQueue<HashJob>();
   #isBusy = false;
@@ -81,17 +82,23 @@ export class Passwords {
     this.#hmacKey = deps.random.bytes(32);
   }
 
-  /** Checks a user's current password. Calls `done(null)` if it is correct. */
-  check(username: string, password: string, host: string, done: PasswordDone): void {
-    const user = this.#deps.authStore.user(username);
+  /**
+   * Checks a user's current password. Calls `done(null)` if it is correct. While it waits, it keeps
+   * neither an unknown user's name nor the ignored part of a password, which can be megabytes long.
+   */
+  check(givenName: string, givenPassword: string, host: string, done: PasswordDone): void {
+    const user = this.#deps.authStore.user(givenName);
+    const username = user === undefined ? "" : givenName;
+    // A substring would keep the whole password in memory. One more code unit completes a pair.
+    const password = Buffer.from(givenPassword.slice(0, MAX_PASSWORD_BYTES + 1)).toString();
     // The same error as in etcd. Users without a password log in by certificate.
     if (user?.options?.noPassword === true) {
       done(NO_PASSWORD_USER_ERROR);
       return;
     }
     const hash = user === undefined ? this.#dummyHash() : Buffer.from(user.password).toString();
-    const key = this.#cacheKey(username, password, hash);
-    if (this.#verified.get(username) === key) {
+    const key = this.#cacheKey(givenName, password, hash);
+    if (this.#verified.get(givenName) === key) {
       done(null);
       return;
     }
@@ -138,7 +145,7 @@ export class Passwords {
   }
 
   #cache(username: string, key: string): void {
-    if (this.#verified.size >= MAX_CACHED_PASSWORDS) this.#verified = new Map();
+    if (this.#verified.size >= MAX_CACHED_PASSWORDS) this.#verified = new KeyedMap();
     this.#verified.set(username, key);
   }
 

@@ -46,7 +46,11 @@ for (const version of variants(["3.6", "3.4", "3.5.1", "3.5", "3.7"] as const, 1
     const { ctl, validate } = operatorOf(leader, { ...certificate, ETCDCTL_USER: "root:secret" });
     const put = (key: string, bytes = 1) =>
       kv.put({ key: Buffer.from(key), value: Buffer.alloc(bytes, "x") });
-    const peerTls = [`--peer-cert-file=${certFile}`, `--peer-key-file=${keyFile}`];
+    const flags = [
+      `--peer-cert-file=${certFile}`,
+      `--peer-key-file=${keyFile}`,
+      "--auth-legacy-access=deny",
+    ];
     const ready = version === "3.4" ? /^0 READY.*stop ALL/ : /^0 READY.*one member at a time/;
 
     assert.match(await ctl("status"), /^0 HEALTHY.*(healthy +etcd 3.*){3}4\.0 MB.*Not checked/s);
@@ -64,7 +68,7 @@ for (const version of variants(["3.6", "3.4", "3.5.1", "3.5", "3.7"] as const, 1
       () => void Promise.all([put("/service/pg/status"), lease.leaseGrant({ ttl: 2 })]),
       20,
     );
-    const busy = await Promise.all([ctl("top --interval=1s"), validate("--migration", ...peerTls)]);
+    const busy = await Promise.all([ctl("top --interval=1s"), validate("--migration", ...flags)]);
     clearInterval(writer);
     assert.match(busy[0], /^0 .* \/service\/pg\/\n.* \/service\/pg\/status\n/s);
     assert.match(busy[1], ready);
@@ -100,12 +104,12 @@ for (const version of variants(["3.6", "3.4", "3.5.1", "3.5", "3.7"] as const, 1
     );
     assert.doesNotMatch(reclaimed, /"level"/);
     assert.match(await ctl("history /app/3"), /^0 .*compacted at revision/s);
-    assert.match(await validate("--migration", ...peerTls), ready);
+    assert.match(await validate("--migration", ...flags), ready);
 
     const [second, third] = cluster.members.filter((member) => member !== leader);
     await second!.stop();
     assert.match(await ctl("status"), /^1 DEGRADED: m. is unreachable/);
-    assert.match(await validate("--migration", ...peerTls), /^1 .*unreachable.*NOT READY/s);
+    assert.match(await validate("--migration", ...flags), /^1 .*unreachable.*NOT READY/s);
     await third!.stop();
     assert.match(await ctl("status"), /^2 CRITICAL: .*quorum/);
   });

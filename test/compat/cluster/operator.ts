@@ -1,5 +1,6 @@
 // Runs Quorate's command-line tools against a test cluster.
 
+import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { dirname } from "node:path";
 import { BARE_ENVIRONMENT, identityFlags } from "../../support/member-process.ts";
@@ -27,4 +28,20 @@ export function operatorOf({ config, endpoint }: ClusterMember, variables: objec
     ctl: (line) => run("etcdctl", line.split(" ")),
     validate: (...flags) => run("etcd", ["validate", ...identity, ...flags]),
   };
+}
+
+/**
+ * Runs `validate --migration` on a member with authentication, and returns the variable that it
+ * asks for. Asserts that the check passes with that variable.
+ */
+export async function legacyAccessAdvice(member: ClusterMember, login: object): Promise<object> {
+  const report = await operatorOf(member, login).validate("--migration");
+  const [, name, value] = /^1 .*^error: [^\n]*(ETCD_AUTH_LEGACY_ACCESS)=(\w+)/ms.exec(report) ?? [];
+  assert.ok(name !== undefined, report);
+  const setting = { [name]: value };
+  assert.match(
+    await operatorOf(member, { ...login, ...setting }).validate("--migration"),
+    /^0 READY/,
+  );
+  return setting;
 }

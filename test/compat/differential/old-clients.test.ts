@@ -12,10 +12,10 @@ import fc from "fast-check";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { gatewayRoutes } from "../../../src/net/gateway/gateway.ts";
 import { decodeAuthRoleGetResponse } from "../../../src/wire/generated/codecs/rpc-auth.ts";
-import { decodeDeleteRangeRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
 import { JsonMessageReader } from "../../../src/wire/json/message-reader.ts";
 import { Code } from "../../../src/wire/status.ts";
 import { type EtcdRelease, etcdBinary } from "../../../tools/stock.ts";
+import { Exemptions } from "../../support/exemptions.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { type ClusterMember, ProcessCluster } from "../../support/process-cluster.ts";
 import { programPath } from "../../support/programs.ts";
@@ -24,7 +24,7 @@ import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { operatorOf } from "../cluster/operator.ts";
 import { authCalls, USERS } from "./auth-requests.ts";
 import { type JsonCall, jsonCalls } from "./json-requests.ts";
-import { isReversed, wellFormed } from "./requests.ts";
+import { type Call, hasReversedRange, wellFormed } from "./requests.ts";
 import { describeCall, hex } from "./responses.ts";
 
 const CALLS = 1500;
@@ -51,7 +51,8 @@ async function start(context: TestContext, programs: string[]): Promise<ProcessC
 async function startMigrated(context: TestContext, programs: string[]): Promise<ProcessCluster> {
   const cluster = await start(context, programs);
   await Promise.all(cluster.members.map((member) => member.stop("SIGTERM")));
-  for (const member of cluster.members) member.start(["--auto-maintenance=off"], OUR_ETCD);
+  for (const member of cluster.members)
+    member.start(["--auto-maintenance=off", "--auth-legacy-access=allow"], OUR_ETCD);
   await cluster.untilHealthy();
   return cluster;
 }
@@ -209,52 +210,65 @@ for (const release of ["3.4", "3.5.1"] as const) {
           assert.equal((await send(ours, { path, body: "{}" }, { headers })).status, 200, path);
         }
       }
-      const report = await validate("--migration");
+      const report = await validate("--migration", "--auth-legacy-access=allow");
       assert.match(report, /^0 READY.*negative revision.*bytes as an array.*root role/s);
       assert.equal(report.includes("412"), release === "3.4", report);
     },
   );
 
-  test(`a gRPC call gets the same response as from etcd ${release}`, OPTIONS, async (context) => {
-    const pair = await startPair(context, release);
-    for (const member of pair) await enableAuth(member);
-    const connect = (username: string): Client[] =>
-      pair.map(({ endpoint }) => {
-        const client = new Client({ endpoints: [endpoint], username, password: username });
-        context.after(() => client.close());
-        return client;
-      });
-    const clients = new Map<string, Client[]>(USERS.map((name) => [name, connect(name)]));
-    const steps = fc.oneof(
-      { weight: 1, arbitrary: fc.tuple(fc.constant("root"), authCalls) },
-      { weight: 3, arbitrary: fc.tuple(fc.constantFrom(...USERS), wellFormed) },
-    );
-    for (const [user, call] of fc.sample(steps, { seed: SEED, numRuns: CALLS })) {
-      // These responses have gained fields or entries, or the method is new.
-      if (/\/(HashKV|Alarm|AuthStatus)$/.test(call.path)) continue;
-      if (call.path.endsWith("/RoleGet") && Buffer.from(call.message).includes("root")) continue;
-      // etcd 3.4 permits some of these, which later releases deny. They delete nothing.
-      const isDelete = call.path.endsWith("/DeleteRange");
-      if (isDelete && isReversed(decodeDeleteRangeRequest(call.message))) continue;
-      const [stock, ours] = clients.get(user)!;
-      const actual = await describeCall(ours!.engine, call);
-      // The old releases lack these checks, and would execute the request.
-      if (/invalid sort option|invalid auth management/.test(actual)) continue;
-      const hasNewPermissions = /\/(Txn|Compact|LeaseLeases|LeaseTimeToLive)$/.test(call.path);
-      if (hasNewPermissions && actual.includes("permission denied")) continue;
-      const expected = await describeCall(stock!.engine, call);
-      // The old releases also deny some reversed ranges, which contain no keys.
-      if (expected.includes("permission denied") && !actual.includes("permission denied")) continue;
-      const isMistake = [expected, actual].every((text) => TXN_MISTAKE.test(text));
-      if (call.path.endsWith("/Txn") && isMistake) continue;
-      const normalize = call.path.endsWith("/RoleGet") ? sortPermissions : String;
-      assert.equal(
-        normalize(actual),
-        normalize(expected),
-        `${user}: ${call.path} ${hex(call.message)}`,
-      );
-    }
-  });
+  test(`a gRPC call gets the same response as from etcd ${release}`, OPTIONS, (context) =>
+    compareGrpcCalls(context, release),
+  );
+}
+
+test("the comparison detects a mutant that authorizes no reads", OPTIONS, async (context) => {
+  const asRoot = (user: string, { path }: Call) => (path.endsWith("/Range") ? "root" : user);
+  await assert.rejects(compareGrpcCalls(context, "3.5.1", asRoot), /\/Range/);
+});
+
+/** `ourUserOf` lets a mutant choose as whom our member gets a call. */
+async function compareGrpcCalls(
+  context: TestContext,
+  release: EtcdRelease,
+  ourUserOf = (user: string, _call: Call): string => user,
+): Promise<void> {
+  const pair = await startPair(context, release);
+  for (const member of pair) await enableAuth(member);
+  const connect = (username: string): Client[] =>
+    pair.map(({ endpoint }) => {
+      const client = new Client({ endpoints: [endpoint], username, password: username });
+      context.after(() => client.close());
+      return client;
+    });
+  const clients = new Map<string, Client[]>(USERS.map((name) => [name, connect(name)]));
+  const steps = fc.oneof(
+    { weight: 1, arbitrary: fc.tuple(fc.constant("root"), authCalls) },
+    { weight: 3, arbitrary: fc.tuple(fc.constantFrom(...USERS), wellFormed) },
+  );
+  const exemptions = new Exemptions();
+  const isDenied = (response: string): boolean => response.includes("permission denied");
+  for (const [user, call] of fc.sample(steps, { seed: SEED, numRuns: CALLS })) {
+    const { path, message } = call;
+    const isRootRole = path.endsWith("/RoleGet") && Buffer.from(message).includes("root");
+    const hasGrown = isRootRole || /\/(HashKV|Alarm|AuthStatus)$/.test(path);
+    if (exemptions.applies("the response has new fields or entries", hasGrown)) continue;
+    // Neither member gets such a call, because only one of them might execute its writes.
+    const isUnspecified = user !== "root" && hasReversedRange(call);
+    if (exemptions.applies("permission for a reversed range", isUnspecified)) continue;
+    const actual = await describeCall(clients.get(ourUserOf(user, call))![1]!.engine, call);
+    // The old releases lack these checks, and would execute the request.
+    const isInvalid = /invalid sort option|invalid auth management/.test(actual);
+    if (exemptions.applies("a new validation", isInvalid)) continue;
+    const hasNewPermissions = /\/(Txn|Compact|LeaseLeases|LeaseTimeToLive)$/.test(path);
+    if (exemptions.applies("a new permission", hasNewPermissions && isDenied(actual))) continue;
+    const expected = await describeCall(clients.get(user)![0]!.engine, call);
+    const isMistake =
+      path.endsWith("/Txn") && [expected, actual].every((text) => TXN_MISTAKE.test(text));
+    if (exemptions.applies("a transaction with mistakes", isMistake)) continue;
+    const normalize = path.endsWith("/RoleGet") ? sortPermissions : String;
+    assert.equal(normalize(actual), normalize(expected), `${user}: ${path} ${hex(message)}`);
+  }
+  context.diagnostic(`${exemptions}`);
 }
 
 test(

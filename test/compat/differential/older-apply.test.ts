@@ -14,7 +14,7 @@ import { SEED } from "../../support/seed.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { ETCD_35, withCluster } from "../cluster/mixed-cluster.ts";
 import { authCalls, USERS } from "./auth-requests.ts";
-import { type Call, isReversed, wellFormed } from "./requests.ts";
+import { type Call, hasReversedRange, wellFormed } from "./requests.ts";
 import { describeCall, hex } from "./responses.ts";
 
 const CALLS = 1500;
@@ -30,23 +30,6 @@ const steps = fc.oneof(
 /** If such a read fails, only the etcd member that received it skips the writes (etcd #18667). */
 function readsAtRevision({ success, failure }: TxnRequest): boolean {
   return [...success, ...failure].some(({ requestRange }) => Boolean(requestRange?.revision));
-}
-
-/**
- * Whether a reversed range is permitted depends on the shape of etcd's interval tree (pkg/adt).
- * etcd 3.7 and Quorate order permissions with the same start by their end, and older releases do
- * not. Either side can therefore deny a compare, read or delete that the other one permits.
- */
-function hasReversedRange({ compare, success, failure }: TxnRequest): boolean {
-  const ops = [...success, ...failure];
-  const ranges = [
-    ...compare,
-    ...ops.flatMap((op) => op.requestRange ?? op.requestDeleteRange ?? []),
-  ];
-  return (
-    ranges.some(isReversed) ||
-    ops.some(({ requestTxn }) => requestTxn !== undefined && hasReversedRange(requestTxn))
-  );
 }
 
 /** Quorate rejects these before it proposes them, but an older etcd proposes and executes them. */
@@ -80,8 +63,8 @@ for (const version of variants([...ETCD_35, "3.6.0"] as const, 1)) {
       const clients = new Map<string, Client[]>(USERS.map((name) => [name, connect(name)]));
       for (const [user, call] of fc.sample(steps, { seed: SEED, numRuns: CALLS })) {
         if (call.path.endsWith("/Txn")) {
-          const txn = decodeTxnRequest(call.message);
-          if (readsAtRevision(txn) || (user !== "root" && hasReversedRange(txn))) continue;
+          if (readsAtRevision(decodeTxnRequest(call.message))) continue;
+          if (user !== "root" && hasReversedRange(call)) continue;
         }
         for (const [at, { engine }] of clients.get(user)!.entries()) {
           const response = await describeCall(engine, call);

@@ -3,6 +3,8 @@
 
 import fc from "fast-check";
 import {
+  decodeDeleteRangeRequest,
+  decodeRangeRequest,
   encodeDeleteRangeRequest,
   encodePutRequest,
   encodeRangeRequest,
@@ -22,8 +24,10 @@ import {
   encodeHashKVRequest,
 } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
 import {
+  decodeTxnRequest,
   encodeCompactionRequest,
   encodeTxnRequest,
+  type TxnRequest,
 } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { concatBytes } from "../../../src/wire/protobuf/writer.ts";
 import { deleteRange, LEASES, put, range, txn } from "../../model/arbitraries.ts";
@@ -169,7 +173,30 @@ export const calls: fc.Arbitrary<Call> = fc.oneof(
 );
 
 /** Reports whether a range ends before its start. An end of "\0" means that it has no end. */
-export function isReversed({ key, rangeEnd }: { key: Uint8Array; rangeEnd: Uint8Array }): boolean {
+function isReversed({ key, rangeEnd }: { key: Uint8Array; rangeEnd: Uint8Array }): boolean {
   const isBounded = Buffer.compare(rangeEnd, Buffer.of(0)) > 0;
   return isBounded && Buffer.compare(rangeEnd, key) < 0;
+}
+
+/**
+ * Whether a reversed range is permitted depends on the shape of etcd's interval tree (pkg/adt).
+ * etcd 3.7 and Quorate order permissions with the same start by their end, and older releases do
+ * not. Either side can therefore deny a compare, read or delete that the other one permits.
+ */
+export function hasReversedRange({ path, message }: Call): boolean {
+  if (path.endsWith("/Range")) return isReversed(decodeRangeRequest(message));
+  if (path.endsWith("/DeleteRange")) return isReversed(decodeDeleteRangeRequest(message));
+  return path.endsWith("/Txn") && txnHasReversedRange(decodeTxnRequest(message));
+}
+
+function txnHasReversedRange({ compare, success, failure }: TxnRequest): boolean {
+  const ops = [...success, ...failure];
+  const ranges = [
+    ...compare,
+    ...ops.flatMap((op) => op.requestRange ?? op.requestDeleteRange ?? []),
+  ];
+  return (
+    ranges.some(isReversed) ||
+    ops.some(({ requestTxn }) => requestTxn !== undefined && txnHasReversedRange(requestTxn))
+  );
 }

@@ -323,9 +323,9 @@ test("messages that arrive while a stream is being authorized are charged to the
   const request = encodeWatchRequest({ createRequest: { key: bytes("s".repeat(1000)) } });
   for (let count = 0; count < 10; count++) stream.onMessage(request, 0, request.length);
   const sizeBytes = request.length + QUEUED_REQUEST_OVERHEAD_BYTES;
-  assert.equal(call.heldBytes, 9 * sizeBytes);
+  assert.equal(call.heldBytes, 9 * sizeBytes + 1000, "the waiting request holds its key");
   waiters[0]!.ready();
-  assert.equal(call.heldBytes, 8 * sizeBytes, "the second message is now being authorized");
+  assert.equal(call.heldBytes, 8 * sizeBytes + 1000, "the second message is now being authorized");
   stream.onCancel();
   assert.equal(call.heldBytes, 0);
 });

@@ -4,6 +4,7 @@
 
 import { Api } from "../../../src/api/api.ts";
 import type { Clock } from "../../../src/io/io.ts";
+import { SharedBudget } from "../../../src/io/shared-budget.ts";
 import { type Task, TaskScope } from "../../../src/io/task.ts";
 import type { Entry } from "../../../src/raft/ready.ts";
 import { type OpenMemberDeps, openMember } from "../../../src/server/bootstrap/open-member.ts";
@@ -48,6 +49,7 @@ export class SimNode {
   memberId: bigint | undefined;
   member: Member | undefined;
   api: Api | undefined;
+  clientBudget: SharedBudget | undefined;
   /** True while the member accepts client requests. */
   isReady = false;
   /** The clients' calls that the member has not responded to. */
@@ -148,7 +150,8 @@ export class SimNode {
       this.#observe(member);
       this.member = member;
       this.memberId = member.id;
-      this.api = new Api(member, hostDeps.log);
+      this.clientBudget = new SharedBudget(member.clock, Number.POSITIVE_INFINITY);
+      this.api = new Api(member, hostDeps.log, this.clientBudget);
       this.observer.opened(this);
       member.start();
     } catch (error) {
