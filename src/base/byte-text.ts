@@ -59,7 +59,8 @@ export function bytesOf(text: string): Uint8Array {
     .map((part, at) =>
       at % 2 === 0 ? encoder.encode(part) : Uint8Array.of(part.charCodeAt(0) - SURROGATE_BASE),
     );
-  return Buffer.concat(parts);
+  // This module also runs in the console, where there is no Buffer.
+  return Uint8Array.from(parts.flatMap((part) => [...part]));
 }
 
 /** Returns the length of the valid UTF-8 sequence at `at`, or 0. */
