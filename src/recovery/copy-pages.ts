@@ -3,8 +3,16 @@
 import type { Steps } from "../base/job.ts";
 import { latin1 } from "../base/latin1.ts";
 import type { Task } from "../io/task.ts";
-import { mergeLeaves, type RecordCopy } from "../server/recovery/inspect/leaf-merge.ts";
-import { compareRevisions, type PageScan } from "../server/recovery/inspect/page-scan.ts";
+import {
+  type MergedRecord,
+  mergeLeaves,
+  type RecordCopy,
+} from "../server/recovery/inspect/leaf-merge.ts";
+import {
+  compareRevisions,
+  type PageScan,
+  type Revision,
+} from "../server/recovery/inspect/page-scan.ts";
 import {
   AUTH_BUCKETS,
   type Root,
@@ -18,7 +26,8 @@ import { recordChecksum } from "../storage/checksum.ts";
 import { Bucket, MetaKey, revisionBytes, uint64Bytes } from "../storage/schema.ts";
 import { encodeLease } from "../wire/generated/messages/lease.ts";
 import type { LogSummary } from "./log-summary.ts";
-import type { KeyProblem, Losses } from "./losses.ts";
+import type { Losses } from "./losses.ts";
+import { decideRecord, type RecordFacts } from "./rules.ts";
 import { commit } from "./scratch.ts";
 
 /** The TTL of a lease whose grant is lost. It gives the owner time to reconnect and renew it. */
@@ -96,66 +105,54 @@ export interface CopiedRecords {
   readonly lostLeases: Set<bigint>;
 }
 
+/** The last record that has been visited. */
+interface Position extends Revision {
+  /** False if its transaction may have made further changes. */
+  readonly isLastOfTxn: boolean;
+}
+
+/**
+ * Copies the records that `decideRecord` accepts, and adds what is missing or doubtful to `losses`.
+ */
 export function* copyRecords(
   { scan, log, onProgress }: PageSources,
   { backend, losses }: { readonly backend: Backend; readonly losses: Losses },
 ): Task<CopiedRecords> {
-  const compacted = scan.roots[0]?.compactRevision ?? 0;
+  const { compactRevision = 0, index: rootIndex = 0 } = scan.roots[0] ?? {};
   // A damaged tree can lead to an outdated leaf, which lacks later puts and keeps deleted keys.
   // Among compacted revisions, only the WAL's entries can reveal that.
-  const firstLost = log.firstLostRevision(scan.roots[0]?.index ?? 0);
-  const isUnchecked = !scan.isWellFormed && firstLost <= compacted;
+  const firstLost = log.firstLostRevision(rootIndex);
+  const damage = firstLost <= compactRevision ? "unchecked" : "damaged";
+  const tree = scan.isWellFormed ? "well-formed" : damage;
   const lostLeases = new Set<bigint>();
   let [count, checksum] = [0, 0];
-  let previous = { main: 1, sub: -1, isLastOfTxn: true };
+  let previous: Position = { main: 1, sub: -1, isLastOfTxn: true };
 
-  for (const { copies, isOmitted, coveredUntil } of mergeLeaves(scan.leaves, onProgress)) {
-    const record = bestCopy(copies, log);
+  for (const merged of mergeLeaves(scan.leaves, onProgress)) {
+    const record = bestCopy(merged.copies, log);
     const { main, sub, isTombstone, bytes, key, lease } = record;
-    const logged = isTombstone ? undefined : log.findPut(key, record.value);
-    const isCurrent = copies.some(({ reachability }) => reachability === "current");
-
-    // Revisions are consecutive after the compacted one. Before it, only the spans tell.
-    const isNext = main === previous.main && sub === previous.sub + 1;
-    const firstMissing =
-      previous.isLastOfTxn && main > previous.main ? previous.main + 1 : previous.main;
-    const lastMissing = sub === 0 ? main - 1 : main;
-    if (!isNext && compareRevisions(coveredUntil, record) < 0)
-      losses.gaps.add(Math.max(firstMissing, coveredUntil.main), lastMissing);
-    if (!isNext && (sub > 0 || main > previous.main + 1))
-      losses.gaps.add(Math.max(firstMissing, compacted + 1), lastMissing);
+    const put = isTombstone ? undefined : log.findPut(key, record.value);
+    addGapsBefore(record, { ...merged, previous, compactRevision }, losses);
     // The entry of this record may be lost, and another one may have put the same value.
-    const span = logged?.isOnlyWrite ? log.revisionsOf(logged.index) : undefined;
+    const span = put?.isOnlyWrite ? log.revisionsOf(put.index) : undefined;
     previous = { main, sub, isLastOfTxn: span?.from === main && span.to === main };
 
-    const isCompacted = isOmitted && !isCurrent && main <= compacted;
-    // A compacted tombstone is kept, because it cancels a put that an outdated leaf brings back.
-    if (isCompacted && !isTombstone) continue;
-    const isUnlogged =
-      !isTombstone &&
-      !logged &&
-      !record.isVerified &&
-      bytes.length > 0 &&
-      !log.hasPutWithoutValue(key);
-    const latestIndex = (isCurrent && scan.roots[0]?.index) || Infinity;
-    const isContradicted = isUnlogged && log.covers(main, latestIndex);
-    const isEntryLost = isUnlogged && !isContradicted && log.hasMatchBefore(main);
-    if (
-      isEntryLost &&
-      (record.looksTorn || (record.mayBeTorn && !(isCurrent && scan.isWellFormed)))
-    ) {
-      // It was written while the disk was losing writes. An older value is better than a torn one.
-      losses.gaps.add(main, main);
-      losses.addKey(latin1(key), "stale");
+    const isInTree = merged.copies.some(({ reachability }) => reachability === "current");
+    const latestIndex = isInTree && rootIndex > 0 ? rootIndex : Infinity;
+    const { action, problem, isRevisionLost } = decideRecord({
+      isTombstone,
+      isBeforeCompaction: main <= compactRevision,
+      isInTree,
+      isOmitted: merged.isOmitted,
+      tree,
+      wal: put === undefined ? explainMissingPut(record, log, latestIndex) : "confirms",
+      tear: tearOf(record),
+    });
+    if (isRevisionLost) losses.gaps.add(main, main);
+    if (action === "skip") {
+      if (problem !== undefined) losses.addKey(latin1(key), problem);
       continue;
     }
-
-    let problem: KeyProblem | undefined = !logged && record.mayBeTorn ? "unverified" : undefined;
-    const mayBeOutdated = isUnchecked || (!scan.isWellFormed && isOmitted);
-    const isReachable = isCurrent && !mayBeOutdated;
-    if (!isReachable && main <= compacted && !isTombstone) problem = "resurrected";
-    if (isContradicted || (isUnlogged && record.looksTorn)) problem = "corrupted";
-    if (isContradicted) losses.gaps.add(main, main);
     // Only the last record of a key matters.
     if (problem !== undefined && key.length > 0) losses.addKey(latin1(key), problem);
     else if (losses.keys.size > 0) losses.keys.delete(latin1(key));
@@ -167,7 +164,7 @@ export function* copyRecords(
     }
     const start = backend.reserveRecord(main, sub, isTombstone, bytes.length);
     backend.recordBuffer.set(bytes, start);
-    if (!isCompacted)
+    if (action === "keep")
       checksum = (checksum + recordChecksum(main, sub, isTombstone, bytes, 0, bytes.length)) | 0;
     count++;
     if (backend.uncommittedBytes >= MAX_UNCOMMITTED_BYTES) yield* commit(backend);
@@ -175,8 +172,8 @@ export function* copyRecords(
   yield* commit(backend);
   const lastRevision = previous.main;
   const lastWholeRevision = previous.isLastOfTxn ? lastRevision : lastRevision - 1;
-  if (scan.treeRevision === undefined) losses.gaps.add(lastWholeRevision + 1, compacted);
-  const firstUncheckedRevision = isUnchecked ? firstLost : Infinity;
+  if (scan.treeRevision === undefined) losses.gaps.add(lastWholeRevision + 1, compactRevision);
+  const firstUncheckedRevision = tree === "unchecked" ? firstLost : Infinity;
   return {
     count,
     checksum,
@@ -185,6 +182,45 @@ export function* copyRecords(
     firstUncheckedRevision,
     lostLeases,
   };
+}
+
+interface GapFacts extends Pick<MergedRecord, "coveredUntil"> {
+  readonly previous: Position;
+  readonly compactRevision: number;
+}
+
+/** Adds the revisions that may have lost a record between the previous record and this one. */
+function addGapsBefore(
+  record: Revision,
+  { previous, coveredUntil, compactRevision }: GapFacts,
+  { gaps }: Losses,
+): void {
+  const { main, sub } = record;
+  if (main === previous.main && sub === previous.sub + 1) return;
+  const first = previous.isLastOfTxn && main > previous.main ? previous.main + 1 : previous.main;
+  const last = sub === 0 ? main - 1 : main;
+  // No record is missing as far as the spans of the surviving leaves reach.
+  if (compareRevisions(coveredUntil, record) < 0)
+    gaps.add(Math.max(first, coveredUntil.main), last);
+  // After the compacted revision, revisions are consecutive, so every jump is a loss.
+  if (sub > 0 || main > previous.main + 1) gaps.add(Math.max(first, compactRevision + 1), last);
+}
+
+/** `latestIndex` is the last entry that can have written the record. */
+function explainMissingPut(
+  { main, key, bytes, isTombstone, isVerified }: RecordCopy,
+  log: LogSummary,
+  latestIndex: number,
+): RecordFacts["wal"] {
+  if (isTombstone || isVerified || bytes.length === 0 || log.hasPutWithoutValue(key))
+    return "irrelevant";
+  if (log.covers(main, latestIndex)) return "contradicts";
+  return log.hasMatchBefore(main) ? "lost it" : "begins later";
+}
+
+function tearOf({ looksTorn, mayBeTorn }: RecordCopy): RecordFacts["tear"] {
+  if (looksTorn) return "visible";
+  return mayBeTorn ? "possible" : "impossible";
 }
 
 /** The copies are equal, unless one of them is damaged. */

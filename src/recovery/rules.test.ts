@@ -3,12 +3,14 @@ import { test } from "node:test";
 import {
   type AccessFacts,
   chooseStart,
+  decideRecord,
   findAccessProblem,
   findLogMismatch,
   findSnapshotMismatch,
   type LogComparison,
   mayKeepReplay,
   needsAuth,
+  type RecordFacts,
   type ReplayedUsers,
   type SnapshotFacts,
   type Start,
@@ -137,5 +139,53 @@ test("needsAuth and findAccessProblem", () => {
     const facts = { ...current, ...overrides };
     assert.equal(needsAuth(facts), isNeeded, JSON.stringify(overrides));
     assert.match(findAccessProblem(facts) ?? "none", problem, JSON.stringify(overrides));
+  }
+});
+
+test("decideRecord", () => {
+  const ordinary: RecordFacts = {
+    isTombstone: false,
+    isBeforeCompaction: false,
+    isInTree: true,
+    isOmitted: false,
+    tree: "well-formed",
+    wal: "confirms",
+    tear: "impossible",
+  };
+  const old = { isBeforeCompaction: true };
+  const deleted = { ...old, isInTree: false, isOmitted: true };
+  const tombstone = { isTombstone: true, wal: "irrelevant" } as const;
+  const cases: [Partial<RecordFacts>, string][] = [
+    [{}, "keep"],
+    [{ isInTree: false, isOmitted: true }, "keep"],
+    [deleted, "skip"],
+    [{ ...deleted, wal: "contradicts" }, "skip"],
+    [{ ...deleted, ...tombstone }, "compacted"],
+
+    [{ wal: "lost it" }, "keep"],
+    [{ wal: "lost it", tear: "visible" }, "skip, stale, lost"],
+    [{ wal: "lost it", tear: "possible" }, "keep, unverified"],
+    [{ wal: "lost it", tear: "possible", isInTree: false }, "skip, stale, lost"],
+    [{ wal: "lost it", tear: "possible", tree: "damaged" }, "skip, stale, lost"],
+
+    [{ wal: "contradicts" }, "keep, corrupted, lost"],
+    [{ wal: "begins later", tear: "visible" }, "keep, corrupted"],
+    [{ wal: "begins later", tear: "possible" }, "keep, unverified"],
+    [{ wal: "irrelevant", tear: "visible" }, "keep, unverified"],
+    [{ wal: "confirms", tear: "visible" }, "keep"],
+
+    [old, "keep"],
+    [{ ...old, isOmitted: true }, "keep"],
+    [{ ...old, isInTree: false }, "keep, resurrected"],
+    [{ ...old, isInTree: false, ...tombstone }, "keep"],
+    [{ ...old, tree: "damaged" }, "keep"],
+    [{ ...old, tree: "damaged", isOmitted: true }, "keep, resurrected"],
+    [{ ...old, tree: "unchecked" }, "keep, resurrected"],
+    [{ ...old, tree: "unchecked", wal: "contradicts" }, "keep, corrupted, lost"],
+  ];
+  for (const [facts, expected] of cases) {
+    const { action, problem, isRevisionLost } = decideRecord({ ...ordinary, ...facts });
+    const words = [action, problem, isRevisionLost && "lost"].filter(Boolean);
+    assert.equal(words.join(", "), expected, JSON.stringify(facts));
   }
 });

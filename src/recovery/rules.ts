@@ -1,7 +1,10 @@
-// The decisions of a recovery, as pure functions. rebuild.ts and salvage.ts collect their facts.
+// The decisions of a recovery, as pure functions. rebuild.ts, salvage.ts and copy-pages.ts collect
+// their facts.
 //
 // None of them proves that a result is complete, because a disk can lose writes without a trace.
 // If a new kind of damage needs an answer, add a refusal here or a sentence to the report.
+
+import type { KeyProblem } from "./losses.ts";
 
 /**
  * What a recovery begins with, before it applies the WAL's later entries. The first three are
@@ -106,6 +109,75 @@ export function findSnapshotMismatch(facts: SnapshotFacts): string | undefined {
   if (facts.differingLastRecords >= MIN_DIFFERING_KEYS)
     return "it has other records than the database at the same revisions";
   return undefined;
+}
+
+/** What the files show about one record that was found in the database's pages. */
+export interface RecordFacts {
+  readonly isTombstone: boolean;
+  /** True if its revision is at or before the compacted one, so compaction may have deleted it. */
+  readonly isBeforeCompaction: boolean;
+  /** True if the newest root page leads to it. */
+  readonly isInTree: boolean;
+  /** True if another version of its leaf lacks it. */
+  readonly isOmitted: boolean;
+  /**
+   *   well-formed   the newest root's tree has passed the structural check
+   *   damaged       it has not, so it can lead to an outdated leaf
+   *   unchecked     the same, and the WAL has lost the entries that would reveal such a leaf
+   */
+  readonly tree: "well-formed" | "damaged" | "unchecked";
+  /**
+   *   confirms      the WAL has a put of this key and value
+   *   contradicts   it has the entry of this revision, but no such put
+   *   lost it       it has earlier entries, but not the one of this revision
+   *   begins later  it has no entry up to this revision
+   *   irrelevant    the record has no value to look for, or is from an intact copy
+   */
+  readonly wal: "confirms" | "contradicts" | "lost it" | "begins later" | "irrelevant";
+  /** A value is torn if it spans several pages, and the disk has lost the write of one of them. */
+  readonly tear: "impossible" | "possible" | "visible";
+}
+
+export interface RecordDecision {
+  /**
+   *   keep        the record belongs to the database
+   *   compacted   compaction has deleted it; it is copied, but not added to the checksum
+   *   skip        it is not copied
+   */
+  readonly action: "keep" | "compacted" | "skip";
+  /** What to report about its key, unless a later record replaces this one. */
+  readonly problem: KeyProblem | undefined;
+  /** True if the write that this revision stands for is missing. */
+  readonly isRevisionLost: boolean;
+}
+
+/** The first rule that matches decides. */
+export function decideRecord(facts: RecordFacts): RecordDecision {
+  const { isTombstone, isBeforeCompaction, isInTree, isOmitted, tree, wal, tear } = facts;
+  const wasCompacted = isBeforeCompaction && isOmitted && !isInTree;
+  const action = wasCompacted ? "compacted" : "keep";
+  // A compacted tombstone is copied, because it cancels a put that an outdated leaf brings back.
+  if (wasCompacted && !isTombstone)
+    return { action: "skip", problem: undefined, isRevisionLost: false };
+
+  // The disk was losing writes when this record was written. An older value is better than a torn
+  // one.
+  const isInIntactTree = isInTree && tree === "well-formed";
+  const isSuspect = tear === "visible" || (tear === "possible" && !isInIntactTree);
+  if (wal === "lost it" && isSuspect)
+    return { action: "skip", problem: "stale", isRevisionLost: true };
+
+  if (wal === "contradicts") return { action, problem: "corrupted", isRevisionLost: true };
+  if (wal === "begins later" && tear === "visible")
+    return { action, problem: "corrupted", isRevisionLost: false };
+
+  // Only the newest version of a leaf shows that compaction has spared a put.
+  const isInNewestLeaf = isInIntactTree || (isInTree && tree === "damaged" && !isOmitted);
+  if (isBeforeCompaction && !isTombstone && !isInNewestLeaf)
+    return { action, problem: "resurrected", isRevisionLost: false };
+
+  const isUnverified = wal !== "confirms" && tear !== "impossible";
+  return { action, problem: isUnverified ? "unverified" : undefined, isRevisionLost: false };
 }
 
 /** What a replay has done with users and roles. */

@@ -33,7 +33,7 @@ export interface RecordCopy extends Revision {
   looksTorn: boolean;
 }
 
-interface MergedRecord {
+export interface MergedRecord {
   /** At least one. */
   readonly copies: readonly RecordCopy[];
   /** True if a leaf's span includes this revision, but the leaf lacks the record. */

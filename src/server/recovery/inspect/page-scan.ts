@@ -5,6 +5,13 @@
 // even one in a page that was freed long ago. What a freed page cannot show is whether compaction
 // has deleted the record since. The surviving branch and root pages are the evidence for that.
 //
+// The scan has three steps:
+//
+//   1. Read every page. Keep the root pages, and put the key bucket's other pages into a `Forest`.
+//   2. Order the roots, because every commit has left one. The newest describes the database.
+//   3. Give each leaf its reachability and its span: the revisions from its first record up to
+//      `end`, among which it had every record when it was written.
+//
 // The scan keeps about 100 bytes per leaf. leaf-merge.ts reads the records.
 
 import { STEP_US, type Steps } from "../../../base/job.ts";
@@ -147,21 +154,30 @@ export function* scanPages(path: string, options: ScanOptions): Steps<PageScan> 
     onProgress?.(first, file.pageCount, "scanning pages");
     yield STEP_US;
   }
-  // A crash leaves the root of an unfinished commit, which is no reason to ignore an intact one.
-  const isIntact = ({ id, index }: Root): number =>
-    Number(isWellFormed && index > 0 && id === committed[0]);
-  const rank = ({ id }: Root): number => committed.toReversed().indexOf(id);
-  const roots = dropRootsBeforeRestore(found, committed, wal).sort(
+  // The check also passes if the meta page points at a leaf that is no root.
+  const intact = found.find(({ id, index }) => isWellFormed && index > 0 && id === committed[0]);
+  const roots = newestFirst(dropRootsBeforeRestore(found, committed, wal), committed, intact);
+  return { roots, ...forest.classify(file, roots, intact !== undefined) };
+}
+
+/**
+ * `committed` are the root IDs in the meta pages, newest first. The `intact` root comes first even
+ * if there is a later one, because a crash leaves the root of an unfinished commit.
+ */
+function newestFirst(
+  roots: Root[],
+  committed: readonly number[],
+  intact: Root | undefined,
+): Root[] {
+  const commitRank = ({ id }: Root): number => committed.toReversed().indexOf(id);
+  return roots.sort(
     (a, b) =>
-      isIntact(b) - isIntact(a) ||
+      Number(b === intact) - Number(a === intact) ||
       b.compactRevision - a.compactRevision ||
       b.index - a.index ||
-      rank(b) - rank(a) ||
+      commitRank(b) - commitRank(a) ||
       b.buckets.size - a.buckets.size,
   );
-  // The check also passes if the meta page points at a leaf that is no root.
-  const hasIntactRoot = roots.some((root) => isIntact(root) === 1);
-  return { roots, ...forest.classify(file, roots, hasIntactRoot) };
 }
 
 /**
@@ -217,12 +233,14 @@ class Forest {
     }
   }
 
+  /** Step 3. Call it once, after all pages have been added. */
   classify(file: PageFile, roots: readonly Root[], isWellFormed: boolean): Omit<PageScan, "roots"> {
     const [newest] = roots;
     const compacted = newest?.compactRevision ?? 0;
     const bucket = newest?.buckets.get(Bucket.key);
     if (bucket?.inline !== undefined) this.add(file, bucket.inline);
     const branches = [...this.#branches.values()];
+    // Each child's span ends where its right sibling begins.
     for (const { children } of branches) {
       for (let at = 1; at < children.length; at++) this.#extend(children[at - 1]!, children[at]!);
     }
@@ -234,48 +252,50 @@ class Forest {
     this.#mark([top], "current");
 
     const leaves = [...this.#leaves.values()];
-    let last = top;
-    // Revisions increase along the right edge, except in a cycle of single children.
-    for (let depth = 0; last !== undefined && "children" in last; depth++) {
-      last = depth < 64 ? this.#childOf(last.children.at(-1)!) : undefined;
-    }
+    const last = this.#lastLeafOf(top);
     const afterCompacted = { main: compacted + 1, sub: 0 };
     const hasLater = (revision: number): boolean =>
       leaves.some(({ lastMain }) => lastMain > revision);
     const isEmpty = top === undefined && isWellFormed && !hasLater(compacted);
     const endsEarly = last === undefined || (last.lastMain < compacted && hasLater(last.lastMain));
-    if (
-      isEmpty ||
-      (top !== undefined && this.#isWholeTree(top, compacted, isWellFormed && !endsEarly))
-    ) {
-      const end = top ?? afterCompacted;
-      leaves.push({
-        main: 0,
-        sub: 0,
-        file,
-        page: undefined,
-        lastMain: 0,
-        end,
-        reachability: "current",
-      });
+    const isWhole =
+      top !== undefined && this.#isWholeTree(top, compacted, isWellFormed && !endsEarly);
+    if (isEmpty || isWhole) {
+      // Compaction has deleted whatever came before the tree's first record, and after its last.
+      leaves.push(emptyLeaf(file, top ?? afterCompacted));
       if (isWellFormed && last !== undefined) last.end = afterCompacted;
     }
     return { leaves, isWellFormed, treeRevision: isEmpty ? 1 : last?.lastMain };
   }
 
+  /** Follows the right edge of a tree. Returns undefined if a page on it is lost. */
+  #lastLeafOf(top: Leaf | Branch | undefined): Leaf | undefined {
+    let node = top;
+    // Revisions increase along the right edge, except in a cycle of single children.
+    for (let depth = 0; node !== undefined && isBranch(node); depth++) {
+      node = depth < 64 ? this.#childOf(node.children.at(-1)!) : undefined;
+    }
+    return node;
+  }
+
   /**
-   * An outdated root can point at a page that has been reused for a part of the tree. The file then
-   * looks intact, but most of its keys are gone (etcd #19584).
+   * Reports whether `top` is the top of the whole tree. An outdated root can point at a page that
+   * has been reused for a subtree. The file then looks intact, but most of its keys are gone
+   * (etcd #19584).
    */
   #isWholeTree(top: Leaf | Branch, compacted: number, looksIntact: boolean): boolean {
+    // Every revision after the compacted one has a record, so a whole tree cannot begin later.
     if (top.main > Math.max(1, compacted) + 1) return false;
+    // It is a subtree if a branch has it as the last of several children.
     for (const { children } of this.#branches.values()) {
       if (children.length > 1 && compareRevisions(children.at(-1)!, top) === 0) return false;
     }
-    // An intact file also has earlier leaves, if its oldest keys were deleted long ago.
+    // An intact file also has earlier leaves, if its oldest keys were deleted long ago. But then no
+    // recent branch leads to them.
     const earlier = [...this.#leaves.values()].filter((leaf) => leaf.lastMain < top.main);
     if (looksIntact) return earlier.every(({ reachability }) => reachability === "free");
-    return "children" in top && earlier.every(({ end }) => end === undefined);
+    // In a damaged file, a lone leaf proves nothing, and no branch at all may list an earlier leaf.
+    return isBranch(top) && earlier.every(({ end }) => end === undefined);
   }
 
   #nodeAt(id = -1): Leaf | Branch | undefined {
@@ -293,7 +313,7 @@ class Forest {
     let node = this.#childOf(link);
     while (node !== undefined && (node.end === undefined || compareRevisions(node.end, end) < 0)) {
       node.end = end;
-      node = "children" in node ? this.#childOf(node.children.at(-1)!) : undefined;
+      node = isBranch(node) ? this.#childOf(node.children.at(-1)!) : undefined;
     }
   }
 
@@ -302,10 +322,19 @@ class Forest {
     const nodes = new Set(tops);
     for (const node of nodes) {
       if (node === undefined) continue;
-      if ("children" in node) for (const link of node.children) nodes.add(this.#childOf(link));
+      if (isBranch(node)) for (const link of node.children) nodes.add(this.#childOf(link));
       else node.reachability = reachability;
     }
   }
+}
+
+function isBranch(node: Leaf | Branch): node is Branch {
+  return "children" in node;
+}
+
+/** Stands for the knowledge that the database has no record before `end`. */
+function emptyLeaf(file: PageFile, end: Revision): Leaf {
+  return { main: 0, sub: 0, file, page: undefined, lastMain: 0, end, reachability: "current" };
 }
 
 function isAscending(revisions: readonly Revision[]): boolean {
