@@ -19,8 +19,11 @@ import { dirname, join, resolve } from "node:path";
 import { stockBinaries } from "../../tools/stock.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
 import { findRoot } from "../support/repository.ts";
+import { tooFewPassed } from "./go-results.ts";
 
 const SUITES = ["common", "e2e"] as const;
+/** 284 tests pass in etcd 3.7.4. */
+const MIN_PASSED = 275;
 const CONCURRENCY = 2;
 const TIMEOUT_MS = 180_000;
 
@@ -156,10 +159,11 @@ class Runner {
 
 /**
  * The exit code is of no use, because some passing tests leak goroutines and exit nonzero. Go also
- * ends with PASS if a test has skipped itself, or each of its subtests has.
+ * ends with PASS if a test has skipped itself, or each of its subtests has, or none has run.
  */
 function outcomeOf(output: string): "passed" | "skipped" | "failed" {
   if (!/^PASS$/m.test(output)) return "failed";
+  if (!/^--- (PASS|SKIP)/m.test(output)) return "failed";
   const hasSkips = /^ *--- SKIP/m.test(output);
   return hasSkips && !/^ +--- PASS/m.test(output) ? "skipped" : "passed";
 }
@@ -191,11 +195,22 @@ async function main(): Promise<void> {
       console.log(`failed    ${test.suite} ${test.name}: ${path}`);
     }
   };
+  for (const [help, pattern] of Object.entries({
+    "without auto-maintenance": NEEDS_NOSPACE,
+    "with stock etcdctl": NEEDS_STOCK_ETCDCTL,
+    "one at a time": NEEDS_IDLE_HOST,
+  })) {
+    const names = tests.map(({ name }) => name).filter((name) => pattern.test(name));
+    console.log(`${names.length} tests run ${help}: ${names.join(" ")}`);
+  }
   await work(tests.filter(({ name }) => NEEDS_IDLE_HOST.test(name)));
   const concurrent = tests.filter(({ name }) => !NEEDS_IDLE_HOST.test(name));
   await Promise.all(Array.from({ length: runner.concurrency }, () => work(concurrent)));
   console.log(`${counts.passed} passed, ${counts.skipped} skipped, ${counts.failed} failed`);
-  process.exitCode = counts.failed === 0 ? 0 : 1;
+  const isFiltered = process.argv[3] !== undefined;
+  const shortfall = tooFewPassed(counts.passed, { expectedCount: MIN_PASSED, isFiltered });
+  if (shortfall !== undefined) console.log(shortfall);
+  process.exitCode = counts.failed === 0 && shortfall === undefined ? 0 : 1;
 }
 
 await main();

@@ -16,6 +16,7 @@ import { createInterface } from "node:readline";
 import { OUR_ETCD } from "../support/member-process.ts";
 import { freePort } from "../support/ports.ts";
 import { findRoot } from "../support/repository.ts";
+import { tooFewPassed } from "./go-results.ts";
 
 /**
  * The packages under pkg/storage whose tests start etcd. `TestCorrectness` in the first and the
@@ -28,6 +29,8 @@ const PACKAGES = [
   "cacher/consistency",
   "storagebackend/factory",
 ];
+
+const MIN_PASSED = 1;
 
 /** Some installations of Go default to "local", which rejects a module that needs a newer Go. */
 const GO_ENV = { ...process.env, GOTOOLCHAIN: "auto" };
@@ -77,7 +80,12 @@ async function main(): Promise<void> {
   const [code] = tests.exitCode === null ? await once(tests, "exit") : [tests.exitCode];
   console.log(`${passed} tests passed`);
   rmSync(folder, { recursive: true, force: true });
-  process.exitCode = Number(code);
+  const shortfall = tooFewPassed(passed, {
+    expectedCount: MIN_PASSED,
+    isFiltered: pattern !== ".",
+  });
+  if (shortfall !== undefined) console.log(shortfall);
+  process.exitCode = shortfall === undefined ? Number(code) : 1;
 }
 
 await main();

@@ -33,6 +33,7 @@ import { stockBinaries } from "../../tools/stock.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
 import { CertificateAuthority } from "../support/net/authority.ts";
 import { failpointScript, serveFailpoints } from "./failpoints.ts";
+import { tooFewPassed } from "./go-results.ts";
 import { failsOnlyOnBootstrapEncoding, RESULT_LINE } from "./robustness-results.ts";
 
 /** A command prefix that gives member `…-test-N` the group ID 100N, by which nft recognizes it. */
@@ -105,13 +106,22 @@ async function run(pattern: string): Promise<number> {
   if (hasOwnNetwork) completePartitions(lines);
   for await (const line of lines) if (RESULT_LINE.test(line)) console.log(line);
   const [[exitCode]] = await Promise.all([exited, logged]);
-  if (exitCode === 0) {
+  const log = readFileSync(logPath, "utf8");
+  // Each scenario is a subtest.
+  const passedCount = log.match(/^ +--- PASS/gm)?.length ?? 0;
+  const shortfall = tooFewPassed(passedCount, { expectedCount: 1, isFiltered: true });
+  if (exitCode === 0 && shortfall === undefined) {
     rmSync(folder, { recursive: true });
     return 0;
   }
   console.log(`log and reports: ${folder}`);
-  if (!failsOnlyOnBootstrapEncoding(readFileSync(logPath, "utf8"))) return 1;
-  console.log("ignoring the mismatch: etcd 3.6 and 3.7 encode entry 1 differently");
+  if (shortfall !== undefined) console.log(shortfall);
+  if (shortfall !== undefined || !failsOnlyOnBootstrapEncoding(log)) return 1;
+  const ignoredCount = log.match(/^ *--- FAIL: \S+\/MemberReplace /gm)!.length;
+  console.log(
+    `ignoring the mismatch in ${ignoredCount} scenarios, whose watch events were therefore not ` +
+      "checked: etcd 3.6 and 3.7 encode entry 1 differently",
+  );
   return 0;
 }
 

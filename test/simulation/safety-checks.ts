@@ -7,6 +7,7 @@
 import { crc32 } from "node:zlib";
 import { type Entry, EntryType } from "../../src/raft/ready.ts";
 import type { Message } from "../../src/wire/generated/messages/raft.ts";
+import { Exemptions } from "../support/exemptions.ts";
 import { RaftSafety } from "./cluster/raft-safety.ts";
 import type { SimNode } from "./cluster/sim-node.ts";
 import { Violation } from "./cluster/violation.ts";
@@ -26,13 +27,18 @@ class History {
   readonly stores = new Map<number, { readonly revision: number; readonly checksum: number }>();
 }
 
+const exemptions = new Exemptions();
+process.on("exit", () => {
+  if (!exemptions.isEmpty) console.log(`scripted clusters: ${exemptions}`);
+});
+
 export class SafetyChecks {
   /** The last violation of each rule, including the allowed ones. */
   readonly violations: Map<string, string> = new Map();
   /** If false, violations are only collected, so that one does not mask another. */
   failsTest = true;
   readonly #schedule: Schedule;
-  readonly #allowedRules = new Set<string>();
+  readonly #allowedRules = new Map<string, string>();
   readonly #nodesWithWrongData = new Set<number>();
   /** By cluster ID. */
   #histories = new Map<bigint, History>();
@@ -43,13 +49,15 @@ export class SafetyChecks {
     this.#schedule = schedule;
   }
 
-  /** Lets the test break a rule on purpose. The reason is for the test's reader. */
-  allow(rule: string, _reason: string): void {
-    this.#allowedRules.add(rule);
+  /** Lets the test break a rule on purpose. The run prints how often each reason has applied. */
+  allow(rule: string, reason: string): void {
+    exemptions.applies(reason, false);
+    this.#allowedRules.set(rule, reason);
   }
 
   /** Stops comparing a member's data, which the test alters. The others are still compared. */
   expectWrongData(at: number): void {
+    exemptions.applies("a member whose data is not compared", true);
     this.#nodesWithWrongData.add(at);
   }
 
@@ -58,6 +66,7 @@ export class SafetyChecks {
    * The members that are listed in `except` keep the old log.
    */
   beginHistory({ except = [] }: { readonly except?: readonly number[] } = {}): void {
+    exemptions.applies("a replaced log", true);
     this.#staleHistories.clear();
     for (const at of except) this.#staleHistories.set(at, this.#histories);
     this.#histories = new Map();
@@ -65,7 +74,9 @@ export class SafetyChecks {
 
   report(violation: Violation): void {
     this.violations.set(violation.rule, violation.message);
-    if (this.failsTest && !this.#allowedRules.has(violation.rule)) this.#schedule.fail(violation);
+    const reason = this.#allowedRules.get(violation.rule);
+    if (reason !== undefined) exemptions.applies(reason, true);
+    else if (this.failsTest) this.#schedule.fail(violation);
   }
 
   opened(node: SimNode): void {

@@ -1,11 +1,15 @@
 // Counts how often a check excuses a known difference. An exemption that is used far more often
 // than its comment suggests is hiding something, so every run prints the counts.
 
-export class Exemptions<Name extends string = string> {
-  readonly #counts = new Map<Name, number>();
+export class Exemptions {
+  readonly #counts = new Map<string, number>();
+
+  get isEmpty(): boolean {
+    return this.#counts.size === 0;
+  }
 
   /** Returns `isExempt`, and counts it. An exemption that never applies is listed with 0. */
-  applies(name: Name, isExempt: boolean): boolean {
+  applies(name: string, isExempt: boolean): boolean {
     this.#counts.set(name, (this.#counts.get(name) ?? 0) + Number(isExempt));
     return isExempt;
   }

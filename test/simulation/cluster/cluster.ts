@@ -89,7 +89,8 @@ export class SimCluster implements NodeObserver {
     this.world = previous?.world ?? new SimWorld(plan.seed);
     this.trace = previous?.trace ?? new Trace(this.world.schedule, isFullTrace);
     this.counts = previous?.counts ?? new Map();
-    this.errorLines = previous?.errorLines ?? new ErrorLogChecker();
+    this.errorLines =
+      previous?.errorLines ?? new ErrorLogChecker((name) => this.count(`exempt ${name}`));
     this.backupTarget = previous?.backupTarget ?? new BackupTarget(plan);
     this.divergence = new Divergence(this);
     const { network } = this.world;

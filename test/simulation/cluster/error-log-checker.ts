@@ -9,7 +9,7 @@ const ALLOWED: readonly RegExp[] = [
   // The members rejected a configuration change. etcd logs the same messages.
   /^Validation on configuration change failed$/,
   /^rejecting promote learner: learner is not ready$/,
-  // A write while an alarm is active.
+  // A write that was applied after the NOSPACE alarm. No other error is logged with this message.
   /^failed to apply request$/,
   // The raft log contains a downgrade that the API would have rejected.
   /^Cannot downgrade from (cluster|minimal-server)-version to downgrade-target$/,
@@ -37,9 +37,15 @@ const DISK_FAULT_WARNING = "failed to save incoming database snapshot";
 export const RECORDS_DELETED: RegExp = /^deleting local records/;
 
 export class ErrorLogChecker {
+  readonly #onExempt: (name: string) => void;
   readonly #justified = new Set<RegExp>();
   readonly #backupFailures = new Set<RegExp>(ALLOWED_BACKUP_FAILURES);
   readonly #snapshotFailures = ["the member is stopping"];
+
+  /** `onExempt` is called for each line that is let through, with the name of its exemption. */
+  constructor(onExempt: (name: string) => void) {
+    this.#onExempt = onExempt;
+  }
 
   /** Allows a message for the rest of the run, because an injected fault justifies it. */
   allow(pattern: RegExp): void {
@@ -66,19 +72,36 @@ export class ErrorLogChecker {
     const isCheckedWarning =
       (message === DISK_FAULT_WARNING && !hasFaultyDisk) || RECORDS_DELETED.test(message);
     if (level !== "error" && !isCheckedWarning) return undefined;
-    const allowed = hasFaultyDisk ? [...ALLOWED, ...ALLOWED_WITH_DISK_FAULTS] : ALLOWED;
-    if ([...allowed, ...this.#justified].some((pattern) => pattern.test(message))) return undefined;
     const text = JSON.stringify(fields, (_key, value) => {
       if (typeof value === "bigint") return value.toString(16);
       return value instanceof Error ? value.message : value;
     });
-    if (message === DISK_FAULT_WARNING && this.#snapshotFailures.some((one) => text.includes(one)))
-      return undefined;
-    if (BACKUP_FAILED.test(message)) {
-      if ([...this.#backupFailures].some((reason) => reason.test(text))) return undefined;
-      // A member can be without a leader for minutes, for example until the faults end.
-      if (text.includes("has not caught up") && !node.member!.status.hasLeader) return undefined;
+    const exemption = this.#exemptionOf(node, hasFaultyDisk, message, text);
+    if (exemption === undefined) {
+      return new Violation("no unexpected error in the log", `m${node.number}: ${message} ${text}`);
     }
-    return new Violation("no unexpected error in the log", `m${node.number}: ${message} ${text}`);
+    this.#onExempt(exemption);
+    return undefined;
+  }
+
+  /** `text` has the line's fields. */
+  #exemptionOf(
+    node: SimNode,
+    hasFaultyDisk: boolean,
+    message: string,
+    text: string,
+  ): string | undefined {
+    const allowed = hasFaultyDisk ? [...ALLOWED, ...ALLOWED_WITH_DISK_FAULTS] : ALLOWED;
+    if ([...allowed, ...this.#justified].some((pattern) => pattern.test(message))) return message;
+    if (message === DISK_FAULT_WARNING) {
+      const cause = this.#snapshotFailures.find((one) => text.includes(one));
+      return cause && `${message} (${cause})`;
+    }
+    if (!BACKUP_FAILED.test(message)) return undefined;
+    const reason = [...this.#backupFailures].find((pattern) => pattern.test(text))?.source;
+    if (reason !== undefined) return `${message} (${reason})`;
+    // A member can be without a leader for minutes, for example until the faults end.
+    const isLeaderless = text.includes("has not caught up") && !node.member!.status.hasLeader;
+    return isLeaderless ? `${message} (no leader)` : undefined;
   }
 }

@@ -413,7 +413,10 @@ function checkDatabase(cluster: SimCluster, node: SimNode): void {
     problems = backend.checkIntegrity();
   });
   cluster.runUntil(() => problems !== undefined || !node.isUp, RECOVERY_LIMIT_MS);
-  require(problems === undefined || problems.length === 0, "the database is valid", () => {
+  require(problems !== undefined, "a commit completes", () => {
+    return `m${node.number} ${node.isUp ? "has not finished it" : "has stopped"}`;
+  });
+  require(problems!.length === 0, "the database is valid", () => {
     return `m${node.number}: ${problems!.join("; ")}`;
   });
 }

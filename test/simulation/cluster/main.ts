@@ -133,6 +133,7 @@ async function runSeeds(): Promise<void> {
   for (const [rule, seeds] of stats.failures) {
     print(`${seeds.length} × ${rule}: ${seeds.slice(0, 10).join(" ")}`);
   }
+  print(stats.exemptionsText());
   print(stats.diagnosisText());
   print(`seeds ${from} to ${next - 1}: ${stats.text()}`);
   if (stats.failures.size > 0) process.exitCode = 1;

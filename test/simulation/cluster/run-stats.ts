@@ -44,6 +44,18 @@ export class RunStats {
     return coverageText(this.#counts);
   }
 
+  /** Lists how often each kind of error in the log was excused. */
+  exemptionsText(): string {
+    const used = [...this.#counts].filter(([label]) => label.startsWith("exempt ")).sort();
+    const lines = used.map(
+      ([label, count]) => `${`${count}`.padStart(9)}  ${label.slice("exempt ".length)}`,
+    );
+    return [
+      `errors in the log that were excused:${lines.length === 0 ? " none" : ""}`,
+      ...lines,
+    ].join("\n");
+  }
+
   /** Summarizes the verdicts of the status oracle. */
   diagnosisText(): string {
     const counts = VERDICTS.map(

@@ -5,6 +5,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Recovery } from "../../../src/recovery/recovery.ts";
+import { hasLosses } from "../../../src/recovery/report.ts";
 import { Repair } from "../../../src/server/recovery/in-quarantine.ts";
 import { Backend } from "../../../src/storage/backend.ts";
 import { SegmentReader } from "../../../src/storage/wal/read-log.ts";
@@ -39,6 +40,18 @@ const MUTANTS: readonly (readonly [name: string, rule: string, inject: () => () 
         return function* (this: Recovery) {
           const result = yield* plan.call(this);
           return { ...result, report: { ...result.report, losses: [], gaps: [], keys: new Map() } };
+        };
+      }),
+  ],
+  [
+    "recover reports a loss, but not all keys that it affects",
+    Rule.ReportsLoss,
+    () =>
+      replace(Recovery.prototype, "plan", (plan) => {
+        return function* (this: Recovery) {
+          const { report, ...result } = yield* plan.call(this);
+          const vague = { losses: ["Something is lost."], gaps: [], keys: new Map() };
+          return { ...result, report: hasLosses(report) ? { ...report, ...vague } : report };
         };
       }),
   ],

@@ -9,7 +9,7 @@ import { CorruptionError } from "../../../src/base/corruption-error.ts";
 import { Job } from "../../../src/base/job.ts";
 import type { Logger } from "../../../src/base/log.ts";
 import { UnusableDataError } from "../../../src/base/unusable-data-error.ts";
-import { hasLosses } from "../../../src/recovery/report.ts";
+import { hasLosses, type RecoveryReport } from "../../../src/recovery/report.ts";
 import type { Member } from "../../../src/server/member/member.ts";
 import { readAppliedIndex } from "../../../src/storage/store.ts";
 import { newestSnapshotsSteps, readLog } from "../../../src/storage/wal/read-log.ts";
@@ -40,7 +40,10 @@ export const Rule = {
   Returns: "a member returns by itself if its peers can repair it",
 } as const;
 
-const KEYS = Array.from({ length: 12 }, (_, at) => `key-${at.toString(16)}`);
+export const KEYS: readonly string[] = Array.from(
+  { length: 12 },
+  (_, at) => `key-${at.toString(16)}`,
+);
 /** A member must notice a hole if this many consecutive writes after it are intact. */
 const WRITES_AS_EVIDENCE = 5;
 const HEAL_MS = 40_000;
@@ -61,6 +64,10 @@ export class DamageSimulation {
   /** What has happened, for statistics. */
   readonly outcomes: Set<string> = new Set();
   readonly faults: string[] = [];
+  /** How many keys were compared with the model after a recovery. The report excuses the others. */
+  comparedKeyCount = 0;
+  /** How many faults were replaced, because they left no trace on one of three members. */
+  redrawnCount = 0;
   readonly #cluster: TestCluster;
   readonly #random: SimRandom;
   readonly #numbers: readonly number[];
@@ -244,6 +251,7 @@ export class DamageSimulation {
       this.outcomes.add("a loss without a trace");
       if (this.#cluster.size > 1) {
         // Raft promises nothing in this case, so draw another fault.
+        this.redrawnCount++;
         writeImage(disk, intact);
         this.#damage(at);
         return;
@@ -314,9 +322,9 @@ export class DamageSimulation {
     }
   }
 
-  #compare(member: Member, revision: number, rule: string): void {
+  #compare(member: Member, revision: number, rule: string, compared = KEYS): void {
     const keys = this.#versions[revision]?.keys;
-    const wrong = KEYS.filter((key) => this.#cluster.read(member, key) !== keys?.get(key));
+    const wrong = compared.filter((key) => this.#cluster.read(member, key) !== keys?.get(key));
     require(wrong.length === 0, rule, () => `${member.options.name}: ${wrong} at ${revision}`);
   }
 
@@ -340,13 +348,33 @@ export class DamageSimulation {
     cluster.checks.allow(JoinRule.OneCluster, "an operator has recovered the cluster");
     const member = cluster.start(at);
     assert.ok(cluster.awaitReady(), "the recovered member does not serve");
-    if (hasLosses(report)) return;
+    if (hasLosses(report)) {
+      const unaffected = KEYS.filter((key) => !this.#mayBeAffected(key, report));
+      this.comparedKeyCount += unaffected.length;
+      this.#compare(
+        member,
+        Math.min(revision, this.#versions.length - 1),
+        Rule.ReportsLoss,
+        unaffected,
+      );
+      return;
+    }
     // A follower's log may lack the last acknowledged entries without any damage.
     const required = this.#revisionAt(
       Math.min(this.#traceIndex, this.#lastIndexes.get(at) ?? report.index),
     );
     require(revision >= required, Rule.ReportsLoss, () => `revision ${revision} of ${required}`);
+    this.comparedKeyCount += KEYS.length;
     this.#compare(member, revision, Rule.ReportsLoss);
+  }
+
+  /** Reports whether the report lists the key, or a revision that has changed it. */
+  #mayBeAffected(key: string, { keys, gaps }: RecoveryReport): boolean {
+    const isChangedAt = (revision: number): boolean =>
+      this.#versions[revision]!.keys.get(key) !== this.#versions[revision - 1]?.keys.get(key);
+    const isInGap = (revision: number): boolean =>
+      gaps.some(({ from, to }) => from <= revision && revision <= to);
+    return keys.has(key) || this.#versions.some((_, at) => isInGap(at) && isChangedAt(at));
   }
 }
 

@@ -78,6 +78,16 @@ const WAL_CATCH_UP: PlanOverrides = {
 };
 
 export const mutants: readonly Mutant[] = [
+  {
+    name: "a commit without changes never reports its end",
+    violates: /a commit completes/,
+    inject: () =>
+      replace(Backend.prototype, "commit", (commit) => {
+        return function (this: Backend, done) {
+          commit.call(this, this.uncommittedBytes === 0 ? undefined : done);
+        };
+      }),
+  },
   ...etcdBugMutants,
   {
     name: "compacts a tombstone that the index checkpoint lacks, without journaling it",
