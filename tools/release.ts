@@ -12,10 +12,11 @@
 //
 //   --programs DIRECTORY      builds only the three binaries
 //   --add EXECUTABLE          adds the other architecture, from the `etcd` of --programs there
-//   --image-repository NAME   where the image will be published, which becomes the chart's default
+//   --image-repository NAME   where the image will be published, which becomes the chart's default.
+//                             Such a build fails unless release/stamp.ts has run.
 
 import { chmodSync, cpSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
-import { join, resolve } from "node:path";
+import { join, relative, resolve } from "node:path";
 import { parseArgs } from "node:util";
 import { parseDocument } from "yaml";
 import { PRODUCT_VERSION } from "../src/base/etcd-version.ts";
@@ -35,7 +36,8 @@ import { buildDebianPackage } from "./release/debian.ts";
 import { ImageBuilder } from "./release/image.ts";
 import { baseLibraries } from "./release/libraries.ts";
 import { stagePortable } from "./release/portable.ts";
-import { run } from "./run.ts";
+import { findPlaceholders } from "./release/stamp.ts";
+import { runQuietly } from "./run.ts";
 
 /** Copied into each archive under the same path. */
 const DOCUMENTS = ["CHANGELOG.md", "LICENSE", "NOTICE", "deploy", "docs"];
@@ -47,12 +49,25 @@ const { values: options } = parseArgs({
     programs: { type: "string" },
   },
 });
+if (options["image-repository"] !== undefined) {
+  const placeholders = findPlaceholders(ROOT, process.env);
+  if (placeholders.length > 0) {
+    throw new Error(`a release must not contain placeholders:\n${placeholders.join("\n")}`);
+  }
+}
 const bundleDir = join(ROOT, "dist", "standalone");
+report("bundling the sources");
 const bundled = await bundleStandalone(bundleDir);
 const packages = [...runtimePackages(), ...bundled];
+report("building the executable");
 const hostExecutable = buildExecutable(bundleDir);
 if (options.programs !== undefined) installBinaries(hostExecutable, resolve(options.programs));
 else await buildRelease(join(ROOT, "dist", "release"));
+
+/** Announces a step, with the time since the start. */
+function report(step: string): void {
+  console.error(`[${`${Math.round(process.uptime())}`.padStart(3)} s] ${step}`);
+}
 
 async function buildRelease(outdir: string): Promise<void> {
   const executables = [hostExecutable];
@@ -68,26 +83,34 @@ async function buildRelease(outdir: string): Promise<void> {
     const arch = architectureOf(executable);
     const name = `quorate-v${PRODUCT_VERSION}-linux-${arch}`;
     const staging = join(outdir, name);
+    report(`compressing the archive for ${arch}, which can take minutes`);
     stageRelease(executable, staging);
     createArchive(`${staging}.tar.xz`, outdir, name);
+    report(`compressing the Debian package for ${arch}, which can take minutes`);
     buildDebianPackage(arch, staging, outdir);
+    report(`building the container image for ${arch}`);
     await image.add(arch, staging);
+    report(`building the portable archive for ${arch}`);
     const portable = `quorate-v${PRODUCT_VERSION}-portable-${arch}`;
     await stagePortable(arch, staging, join(outdir, portable));
     createArchive(join(outdir, `${portable}.tar.gz`), outdir, portable);
     for (const folder of [staging, join(outdir, portable)]) rmSync(folder, { recursive: true });
   }
+  report("packing the image, the chart and the npm packages");
   image.write(join(outdir, `quorate-v${PRODUCT_VERSION}-oci.tar`));
   stageChart(join(outdir, "quorate"));
   createArchive(join(outdir, `quorate-v${PRODUCT_VERSION}-chart.tgz`), outdir, "quorate");
   rmSync(join(outdir, "quorate"), { recursive: true });
   const both = ["--workspaces", "--include-workspace-root"];
-  run("npm", ["pack", "--silent", "--pack-destination", outdir, ...both], { cwd: ROOT });
+  runQuietly("npm", ["pack", "--pack-destination", outdir, ...both], ROOT);
   writeFileSync(join(outdir, "sbom.json"), `${JSON.stringify(createSbom(), null, 2)}\n`);
   const checksums = readdirSync(outdir).map(
     (name) => `${sha256(readFileSync(join(outdir, name)))}  ${name}\n`,
   );
   writeFileSync(join(outdir, "SHA256SUMS"), checksums.join(""));
+  report("done. To try Quorate on any Linux host, unpack the portable archive:");
+  const archive = join(outdir, `quorate-v${PRODUCT_VERSION}-portable-${hostArchitecture()}.tar.gz`);
+  console.log(relative(process.env["INIT_CWD"] ?? "", archive));
 }
 
 /** Fills `staging` with the content of the release archive for one architecture. */

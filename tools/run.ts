@@ -14,3 +14,14 @@ export function run(command: string, args: readonly string[], options?: SpawnSyn
   if (error) throw error;
   if (status !== 0) throw new Error(`${command} ${args.join(" ")} failed: ${signal ?? status}`);
 }
+
+/**
+ * Like `run`, but shows the output only if the command fails.
+ * @throws Error with that output
+ */
+export function runQuietly(command: string, args: readonly string[], cwd?: string): void {
+  const { error, status, signal, stdout, stderr } = spawnSync(command, args, { cwd });
+  if (error) throw error;
+  if (status === 0) return;
+  throw new Error(`${command} ${args.join(" ")} failed: ${signal ?? status}\n${stdout}${stderr}`);
+}

@@ -43,11 +43,14 @@ jobs:
         with:
           name: arm64
           path: dist/arm64
-      - name: Record the repository, which npm provenance requires
-        run: >-
-          npm pkg set repository.type=git "repository.url=git+$GITHUB_SERVER_URL/$GITHUB_REPOSITORY.git"
-          --workspaces --include-workspace-root
-      - run: npm run release -- --add dist/arm64/etcd --image-repository "$REGISTRY/${GITHUB_REPOSITORY,,}"
+      - name: Record the repository in the documents and the npm packages
+        run: node --import ./tools/register.js tools/release/stamp.ts "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY"
+      - name: Build the release, unless a placeholder remains
+        env:
+          # The Debian maintainer is whoever has pushed the tag, under the address that GitHub gives them.
+          DEBFULLNAME: ${{ github.actor }}
+          DEBEMAIL: ${{ github.actor_id }}+${{ github.actor }}@users.noreply.github.com
+        run: npm run release -- --add dist/arm64/etcd --image-repository "$REGISTRY/${GITHUB_REPOSITORY,,}"
       - uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
         with:
           name: release

@@ -21,7 +21,7 @@ import { readRunbookFiles } from "../../src/io/runbooks.ts";
 import { type PackageInfo, readPackageInfo } from "../bundle/licenses.ts";
 import { ON_DEMAND_BUNDLES } from "../bundle.ts";
 import { cacheDirectory, ROOT } from "../paths.ts";
-import { run } from "../run.ts";
+import { run, runQuietly } from "../run.ts";
 import { type Architecture, BINARIES, sha256 } from "./common.ts";
 
 /** npm's name for each architecture, and the files that we need from its packages. */
@@ -140,14 +140,22 @@ export function buildExecutable(bundleDir: string): string {
     },
   };
   writeFileSync(join(bundleDir, "sea.json"), JSON.stringify(config));
-  run(node, ["--experimental-sea-config", "sea.json"], { cwd: bundleDir });
+  runQuietly(node, ["--experimental-sea-config", "sea.json"], bundleDir);
   const executable = join(bundleDir, "etcd");
   // Strip first, because strip(1) corrupts the layout that postject writes.
   run("strip", ["--strip-all", "-o", executable, node]);
   const postject = join(installRuntimes(arch), "postject/dist/cli.js");
   const blob = join(bundleDir, config.output);
   const fuse = "NODE_SEA_FUSE_fce680ab2cc467b6e072b8b5df1996b2";
-  run(process.execPath, [postject, executable, "NODE_SEA_BLOB", blob, "--sentinel-fuse", fuse]);
+  // It warns about the names of sections that `strip` has removed, which is harmless.
+  runQuietly(process.execPath, [
+    postject,
+    executable,
+    "NODE_SEA_BLOB",
+    blob,
+    "--sentinel-fuse",
+    fuse,
+  ]);
   checkExecutable(executable, bundleDir);
   return executable;
 }

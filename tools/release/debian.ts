@@ -17,6 +17,7 @@ import { gzipSync } from "node:zlib";
 import { ETCD_VERSION, MIN_PEER_VERSION, PRODUCT_VERSION } from "../../src/base/etcd-version.ts";
 import { run } from "../run.ts";
 import { type Architecture, BINARIES, createArchive, SOURCE_DATE_EPOCH } from "./common.ts";
+import { debianMaintainer } from "./stamp.ts";
 
 /** etcd's version comes first, because dpkg compares it with the versions of Debian's packages. */
 const VERSION = `${ETCD_VERSION}+quorate${PRODUCT_VERSION}`;
@@ -129,7 +130,7 @@ fi
 `,
 };
 
-const MAINTAINER = "The Quorate authors <quorate@localhost>";
+const MAINTAINER = debianMaintainer(process.env);
 const DEPENDS = [
   "libc6 (>= 2.28)",
   "libstdc++6 (>= 6)",
