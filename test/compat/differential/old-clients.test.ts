@@ -252,9 +252,11 @@ async function compareGrpcCalls(
     const isRootRole = path.endsWith("/RoleGet") && Buffer.from(message).includes("root");
     const hasGrown = isRootRole || /\/(HashKV|Alarm|AuthStatus)$/.test(path);
     if (exemptions.applies("the response has new fields or entries", hasGrown)) continue;
-    // Neither member gets such a call, because only one of them might execute its writes.
-    const isUnspecified = user !== "root" && hasReversedRange(call);
-    if (exemptions.applies("permission for a reversed range", isUnspecified)) continue;
+    // Only one member might permit a reversed range. In a transaction, their data would then
+    // differ.
+    const isReversed = user !== "root" && hasReversedRange(call);
+    if (exemptions.applies("a reversed range in a Txn", isReversed && path.endsWith("/Txn")))
+      continue;
     const actual = await describeCall(clients.get(ourUserOf(user, call))![1]!.engine, call);
     // The old releases lack these checks, and would execute the request.
     const isInvalid = /invalid sort option|invalid auth management/.test(actual);
@@ -262,6 +264,9 @@ async function compareGrpcCalls(
     const hasNewPermissions = /\/(Txn|Compact|LeaseLeases|LeaseTimeToLive)$/.test(path);
     if (exemptions.applies("a new permission", hasNewPermissions && isDenied(actual))) continue;
     const expected = await describeCall(clients.get(user)![0]!.engine, call);
+    const isDeniedByOne = isDenied(expected) !== isDenied(actual);
+    if (exemptions.applies("permission for a reversed range", isReversed && isDeniedByOne))
+      continue;
     const isMistake =
       path.endsWith("/Txn") && [expected, actual].every((text) => TXN_MISTAKE.test(text));
     if (exemptions.applies("a transaction with mistakes", isMistake)) continue;
