@@ -126,10 +126,10 @@ function connectTls(route: Target, tls: DialTls): Socket {
 
 /** Passes the exceptions from all listeners of `SETUP_EVENTS`, including Node's own, to `fail`. */
 function containSetupErrors(socket: Socket, fail: (error: unknown) => void): void {
-  const emit: (event: string | symbol, ...args: unknown[]) => boolean = socket.emit;
+  const emit: (event: string | symbol, ...args: unknown[]) => boolean = socket.emit.bind(socket);
   socket.emit = (...args: Parameters<typeof emit>): boolean => {
     try {
-      return emit.apply(socket, args);
+      return emit(...args);
     } catch (error) {
       if (!SETUP_EVENTS.includes(args[0])) throw error;
       fail(error);

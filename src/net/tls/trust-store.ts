@@ -9,13 +9,16 @@
 // - A CA that was renewed with the same key may have a new serial number or key ID, while its
 //   certificates name the old one. A reload therefore keeps that certificate until it expires.
 //
+// Node also loops forever when it follows the issuers of CAs that have cross-signed each other, so
+// such a cycle is broken, or else rejected.
+//
 // No key is trusted that the bundle does not list.
 
 import type { X509Certificate } from "node:crypto";
 import { minOf } from "../../base/lists.ts";
 import { nodeCrypto } from "../lazy-node.ts";
 import { PEM_CERTIFICATE_PATTERN } from "./certificate-checks.ts";
-import { isSignedBy, keyIdOf } from "./chains.ts";
+import { isSignedBy, keyIdOf, subjectText } from "./chains.ts";
 
 /**
  * A larger bundle is a list of public CAs, which would take too long to parse a second time.
@@ -45,6 +48,7 @@ interface TrustHints {
  * 1. The CAs of `previous`, in their earlier order, so that a reload locks out no client.
  * 2. Any CA that must precede another with the same subject for `ownPem` to be accepted.
  * 3. All other CAs, oldest first.
+ * @throws Error if CAs have signed each other, and none of them is also listed as self-signed
  */
 export function arrangeCas(bundle: Buffer, { nowMs, ownPem, previous }: TrustHints): TrustStore {
   const listed = parse(bundle);
@@ -57,7 +61,10 @@ export function arrangeCas(bundle: Buffer, { nowMs, ownPem, previous }: TrustHin
     ca.subject === ca.issuer && listed.includes(ca)
       ? Number.POSITIVE_INFINITY
       : Date.parse(ca.validTo);
-  const usable = [...listed, ...renewed].filter((ca) => nowMs <= expiryMs(ca));
+  const usable = withoutCycles(
+    [...listed, ...renewed].filter((ca) => nowMs <= expiryMs(ca)),
+    nowMs,
+  );
   // Node would replace an empty bundle with its own public CAs.
   if (usable.length === 0) return { pem: bundle, cas: [], staleAfterMs: Number.POSITIVE_INFINITY };
 
@@ -80,6 +87,29 @@ export function arrangeCas(bundle: Buffer, { nowMs, ownPem, previous }: TrustHin
     cas,
     staleAfterMs: minOf(cas.map(expiryMs), Number.POSITIVE_INFINITY),
   };
+}
+
+/** Drops each cross-signed copy on a cycle whose key is also listed as a valid root. */
+function withoutCycles(cas: readonly X509Certificate[], nowMs: number): X509Certificate[] {
+  const isRoot = (ca: X509Certificate): boolean => ca.checkIssued(ca);
+  const isOnCycle = (ca: X509Certificate, others: readonly X509Certificate[]): boolean => {
+    const issuersOf = (link: X509Certificate) =>
+      isRoot(link) ? [] : others.filter((issuer) => link.checkIssued(issuer));
+    // The iteration also visits what is added meanwhile.
+    const reached = new Set(issuersOf(ca));
+    for (const link of reached) for (const issuer of issuersOf(link)) reached.add(issuer);
+    return reached.has(ca);
+  };
+  const roots = cas.filter((ca) => isRoot(ca) && nowMs <= Date.parse(ca.validTo));
+  const kept = cas.filter(
+    (ca) => !(isOnCycle(ca, cas) && roots.some((root) => isSameCa(root, ca))),
+  );
+  const looped = kept.filter((ca) => isOnCycle(ca, kept));
+  if (looped.length === 0) return kept;
+  throw new Error(
+    `the trusted CAs ${looped.map((ca) => `"${subjectText(ca)}"`).join(" and ")} have signed each ` +
+      "other; add the self-signed certificate of one of them to the CA file",
+  );
 }
 
 /** Returns the CAs that have the same subject as `ca`, but a different key. */

@@ -188,3 +188,13 @@ test("validate fails for the certificates that only Go accepts", async () => {
   for (const leaf of [namedLikeCa, cannotSign])
     assert.match(await validated(filesOf(leaf, ca)), /^1 /);
 });
+
+// Without the fix, Node would follow the cycle forever, and the test would time out.
+test("CAs that have cross-signed each other work if one of them is also listed as a root", async () => {
+  const [a, b] = [issue("a", CA), issue("b", CA)];
+  const crossed = [issue("a", CA, { by: b, key: a.key }), issue("b", CA, { by: a, key: b.key })];
+  const leaves = [a, b].map((by) => issue("leaf", LEAF, { by }));
+  assert.throws(() => memberContext(filesOf(leaves[0]!, ...crossed)), /have signed each other/);
+  const context = memberContext(filesOf(leaves[0]!, ...crossed, b)).current();
+  for (const leaf of leaves) assert.ok(await accepts(context, leaf));
+});
