@@ -9,7 +9,6 @@
 // net/http.
 
 import type { Socket } from "node:net";
-import { KeyedMap } from "../../base/keyed-map.ts";
 import type { Clock } from "../../io/io.ts";
 import type { JobQueue } from "../../io/job-queue.ts";
 import type { Evictable, MemoryAccount, SharedBudget } from "../../io/shared-budget.ts";
@@ -406,7 +405,7 @@ export class Http1Exchange implements HttpExchange {
   closesConnection: boolean;
   readonly #connection: Http1Connection;
   readonly #isHttp10: boolean;
-  readonly #extraHeaders = new KeyedMap<string, string>();
+  readonly #extraHeaders: [string, string][] = [];
   readonly #drainWatcher: DrainWatcher;
   #isChunked = false;
   #isClosed = false;
@@ -456,7 +455,7 @@ export class Http1Exchange implements HttpExchange {
   }
 
   setHeader(name: string, value: string): void {
-    this.#extraHeaders.set(name, value);
+    this.#extraHeaders.push([name, value]);
   }
 
   respond(status: number, headers: HeaderList, body: string | Uint8Array): void {

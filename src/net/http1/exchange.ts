@@ -1,7 +1,6 @@
 // One HTTP request and its response, over HTTP/1.1 (connection.ts) or HTTP/2 (stream-exchange.ts).
 // The health and metrics endpoints, the JSON gateway and the peer server all use this abstraction.
 
-import { KeyedMap } from "../../base/keyed-map.ts";
 import type { ClientInfo } from "../../wire/rpc.ts";
 import type { HttpHeaders } from "./http-reader.ts";
 
@@ -68,13 +67,16 @@ export function sendPlainError(exchange: HttpExchange, status: number, text: str
   exchange.respond(status, headers, `${text}\n`);
 }
 
-/** Merges the headers in the order that Go's server uses: sorted by name, then Date. */
+/**
+ * Merges the headers in the order that Go's server uses: sorted by name, then Date. If a name
+ * occurs more than once, its last value is used.
+ */
 export function mergeHeadersAndAddDate(
-  baseHeaders: ReadonlyMap<string, string>,
+  baseHeaders: HeaderList,
   extraHeaders: HeaderList,
-): [string, string][] {
-  const headers = new KeyedMap([...baseHeaders, ...extraHeaders]);
-  const sorted = [...headers].sort(([a], [b]) => (a < b ? -1 : 1));
+): HeaderList {
+  const headers = Object.fromEntries([...baseHeaders, ...extraHeaders]);
+  const sorted = Object.entries(headers).sort(([a], [b]) => (a < b ? -1 : 1));
   return [...sorted, ["Date", new Date().toUTCString()]];
 }
 

@@ -1,7 +1,6 @@
 // An `HttpExchange` (one plain HTTP request and its response) over an HTTP/2 stream, as used by
 // browsers and by curl on a TLS port.
 
-import { KeyedMap } from "../../base/keyed-map.ts";
 import type { ClientInfo } from "../../wire/rpc.ts";
 import { ErrorCode } from "../http2/frames.ts";
 import type { RequestHead } from "../http2/request-head.ts";
@@ -55,7 +54,7 @@ class StreamExchange implements HttpExchange, StreamSink {
   hasResponseBegun = false;
   readonly #stream: Http2Stream;
   readonly #drain: DrainWatcher;
-  readonly #extraHeaders = new KeyedMap<string, string>();
+  readonly #extraHeaders: [string, string][] = [];
   #isClosed = false;
 
   constructor(stream: Http2Stream, head: RequestHead) {
@@ -101,7 +100,7 @@ class StreamExchange implements HttpExchange, StreamSink {
   }
 
   setHeader(name: string, value: string): void {
-    this.#extraHeaders.set(name, value);
+    this.#extraHeaders.push([name, value]);
   }
 
   respond(status: number, headers: HeaderList, body: string | Uint8Array): void {
