@@ -36,8 +36,16 @@ export class FakeClientSocket extends Duplex {
       this.push(packet);
       count++;
     }
-    for (let iteration = 0; iteration < MAX_IDLE_ITERATIONS; iteration++) await nextIteration();
+    await this.#responsesEnded();
     return count;
+  }
+
+  /** Waits until the server has stopped responding, so that no work is left for a later test. */
+  async #responsesEnded(): Promise<void> {
+    for (let before = -1; before !== this.responseBytes; ) {
+      before = this.responseBytes;
+      for (let iteration = 0; iteration < MAX_IDLE_ITERATIONS; iteration++) await nextIteration();
+    }
   }
 
   override _read(): void {
