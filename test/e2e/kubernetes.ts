@@ -30,7 +30,8 @@ const PACKAGES = [
   "storagebackend/factory",
 ];
 
-const MIN_PASSED = 1;
+/** The packages have 227 top-level tests that run in the pinned version. */
+const MIN_PASSED = 220;
 
 /** Some installations of Go default to "local", which rejects a module that needs a newer Go. */
 const GO_ENV = { ...process.env, GOTOOLCHAIN: "auto" };
