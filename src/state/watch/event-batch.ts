@@ -49,12 +49,18 @@ export class EventBatch {
   count = 0;
   /** The total size of the records. */
   sizeBytes = 0;
+  /**
+   * The newest revision of an event that was encoded without its prev_kv because an automatic
+   * compaction has removed that record, or 0. Such an event must not be sent.
+   */
+  incompleteRevision = 0;
   readonly revisions: number[] = [];
   readonly withoutPrevious: EventOffsets = new EventOffsets();
   readonly withPrevious: EventOffsets = new EventOffsets();
   readonly #defaultArena = new Uint8Array(ARENA_BYTES);
   arena: Uint8Array = this.#defaultArena;
   readonly #mvcc: Mvcc;
+  readonly #pinnedRevision: number;
   readonly #keys: string[] = [];
   readonly #buffers: Uint8Array[] = [];
   readonly #starts: number[] = [];
@@ -65,8 +71,10 @@ export class EventBatch {
   readonly #view = new KeyValueView();
   #arenaUsedBytes = 0;
 
-  constructor(mvcc: Mvcc) {
+  /** The caller's pin keeps `pinnedRevision` readable even if a compaction has passed it. */
+  constructor(mvcc: Mvcc, pinnedRevision: number = Number.POSITIVE_INFINITY) {
     this.#mvcc = mvcc;
+    this.#pinnedRevision = pinnedRevision;
   }
 
   /** Adds an event and returns its index. `previousCache` speeds up prev_kv lookups. */
@@ -101,6 +109,7 @@ export class EventBatch {
     }
     this.count = 0;
     this.sizeBytes = 0;
+    this.incompleteRevision = 0;
     this.#arenaUsedBytes = 0;
     if (this.arena !== this.#defaultArena) largerArenas.release(this.arena);
     this.arena = this.#defaultArena;
@@ -171,8 +180,13 @@ export class EventBatch {
    * is compacted. The bytes are valid until the next read from the store.
    */
   #previousOf(at: number): RecordView | null {
+    if (this.#isCreation(at)) return null;
     const before = this.revisions[at]! - 1;
-    if (before < this.#mvcc.compactRevision || this.#isCreation(at)) return null;
+    if (before < this.#mvcc.compactRevision && before < this.#pinnedRevision) {
+      if (this.#mvcc.isAutoCompacted(before))
+        this.incompleteRevision = Math.max(this.incompleteRevision, before + 1);
+      return null;
+    }
     const cached = this.#previous[at];
     if (cached !== undefined) return cached;
     const slot = this.#mvcc.index.findLatin1(this.#keys[at]!);

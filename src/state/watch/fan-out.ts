@@ -10,7 +10,9 @@
 // responses.
 //
 // A delivery may take several calls to `deliver`. Between those calls, watchers may leave, but none
-// may join and no event may be offered.
+// may join and no event may be offered. A compaction may also remove the previous value of a pending
+// event. If a client has requested it, the event is sent without prev_kv, as in etcd. After an
+// automatic compaction, the watcher is instead left to the catch-up, which cancels it if necessary.
 
 import type { Mvcc } from "../mvcc/mvcc.ts";
 import { EventBatch } from "./event-batch.ts";
@@ -27,10 +29,12 @@ const MAX_MISSES = 32;
 /** Applies backpressure. It is consulted before each response. */
 export interface DeliveryGate {
   /**
-   * Reports whether the watcher's stream can accept a response. If not, the gate must remove the
-   * watcher from the index. `revision` is the first revision that the watcher has not received.
+   * Reports whether the watcher's stream can accept a response, and postpones the watcher if not.
+   * `revision` is the first revision that the watcher has not received.
    */
   admit(watcher: Watcher, revision: number): boolean;
+  /** Removes the watcher from the index. It must later read history, starting at `revision`. */
+  postpone(watcher: Watcher, revision: number): void;
 }
 
 /** Whether the events are new changes for synced watchers, or are read from the store. */
@@ -58,10 +62,10 @@ export class FanOut {
   #from = 0;
   #to = 0;
 
-  constructor(mvcc: Mvcc, limits: WatchLimits, source: EventSource) {
+  constructor(mvcc: Mvcc, limits: WatchLimits, source: EventSource, pinnedRevision?: number) {
     this.#source = source;
     this.#records = mvcc.records;
-    this.#batch = new EventBatch(mvcc);
+    this.#batch = new EventBatch(mvcc, pinnedRevision);
     this.#limits = limits;
   }
 
@@ -233,6 +237,8 @@ export class FanOut {
         group.unservedCount = watchers.length;
       }
       const to = this.#to;
+      const firstRevision = revisions[pending[from]!]!;
+      const isIncomplete = wantsPrevious && firstRevision <= batch.incompleteRevision;
       const lastRevision = revisions[pending[to - 1]!]!;
       const responseRevision =
         to < pendingCount ? lastRevision : Math.max(lastRevision, throughRevision);
@@ -241,7 +247,8 @@ export class FanOut {
       while (group.unservedCount > 0) {
         if (remaining <= 0) return remaining;
         const watcher = watchers[--group.unservedCount]!;
-        if (!gate.admit(watcher, revisions[pending[from]!]!)) {
+        if (isIncomplete) gate.postpone(watcher, firstRevision);
+        if (isIncomplete || !gate.admit(watcher, firstRevision)) {
           remaining--;
           continue;
         }

@@ -196,9 +196,14 @@ export class SyncedWatchers implements DeliveryGate {
    */
   admit(watcher: Watcher, revision: number): boolean {
     if (this.#hooks.canSend(watcher)) return true;
+    this.postpone(watcher, revision);
+    return false;
+  }
+
+  /** Implements `DeliveryGate`. */
+  postpone(watcher: Watcher, revision: number): void {
     this.#fanOut.index.remove(watcher);
     this.#hooks.fellBehind(watcher, revision);
-    return false;
   }
 
   #join(watcher: Watcher): void {
@@ -251,9 +256,7 @@ export class SyncedWatchers implements DeliveryGate {
         this.#offeredRevision = this.#mvcc.currentRevision;
         return remaining;
       }
-      if (watcher.state !== "synced") continue;
-      this.#fanOut.index.remove(watcher);
-      this.#hooks.fellBehind(watcher, this.#firstDroppedRevision);
+      if (watcher.state === "synced") this.postpone(watcher, this.#firstDroppedRevision);
     }
     return 0;
   }

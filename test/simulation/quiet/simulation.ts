@@ -371,13 +371,10 @@ export class QuietSimulation {
       assert.ok(startRevision >= floor, `${name} ignores a client's compaction`);
       if (startRevision < watch.compactRevisionAtCreate) this.#tally.quietWatches++;
     }
-    // As in etcd, an event has no previous value if a client has compacted up to it, or if the
-    // watch starts at the compact revision.
+    // As in etcd, an event has no previous value if a client has compacted up to it.
     for (const event of prevKv ? events : []) {
       const { key, modRevision } = event.kv!;
-      const isStart =
-        modRevision === startRevision && startRevision >= watch.compactRevisionAtCreate;
-      if (isStart || modRevision <= this.#clientRevision) continue;
+      if (modRevision <= this.#clientRevision) continue;
       const { previous } = known.find(`${Buffer.from(key).toString("latin1")}@${modRevision}`)!;
       assert.equal(
         event.prevKv?.modRevision,

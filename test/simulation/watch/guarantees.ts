@@ -10,10 +10,12 @@ import type {
 } from "../../../src/wire/generated/messages/rpc-watch.ts";
 import { type KnownChanges, nameOf, passesFilters, rangeMatcher, text } from "./known-changes.ts";
 
-interface Received {
+export interface Received {
   readonly response: WatchResponse;
   /** The store's compact revision when the response arrived. */
   readonly compactRevision: number;
+  /** The revision that clients or etcd had compacted by then. */
+  readonly floorRevision: number;
 }
 
 /** One watcher, from its request to its end. */
@@ -150,12 +152,13 @@ const bookmarkable: Check = ({ record, events, start, known }) => {
   return undefined;
 };
 
+/** As in etcd, a client's compaction can take an event's previous value. An automatic one cannot. */
 const prevKvCorrect: Check = ({ record, events, known }) => {
   for (const { revision, key, prevKv, responseIndex } of events) {
     const name = nameOf(revision, key);
     const wanted = record.request.prevKv ? known.find(name)?.previous : undefined;
     if (prevKv === undefined) {
-      const isCompacted = revision - 1 < record.received[responseIndex]!.compactRevision;
+      const isCompacted = revision - 1 < record.received[responseIndex]!.floorRevision;
       if (wanted !== undefined && !isCompacted) return `${name} lacks its previous value`;
     } else if (wanted === undefined || !isEqual(prevKv, wanted)) {
       return `${name} has a wrong previous value`;
@@ -180,7 +183,10 @@ const compactionReported: Check = ({ record, events, start }) => {
   if (isNotified) {
     const { canceled, compactRevision } = end.response;
     if (!canceled) return "compacted but not canceled";
-    if (compactRevision > end.compactRevision) return `${compactRevision} is not compacted`;
+    // After an automatic compaction, the first complete events are those of the next revision.
+    const needsPrevious = record.request.prevKv && end.floorRevision < end.compactRevision;
+    const firstComplete = end.compactRevision + (needsPrevious ? 1 : 0);
+    if (compactRevision > firstComplete) return `${compactRevision} is not compacted`;
     if (start >= compactRevision)
       return `canceled at ${compactRevision} although it started at ${start}`;
     return last >= compactRevision ? `canceled at ${compactRevision} after ${last}` : undefined;

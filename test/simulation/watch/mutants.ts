@@ -3,6 +3,7 @@
 
 import { Mvcc } from "../../../src/state/mvcc/mvcc.ts";
 import { CatchUp } from "../../../src/state/watch/catch-up.ts";
+import { EventBatch } from "../../../src/state/watch/event-batch.ts";
 import { EventSender } from "../../../src/state/watch/event-sender.ts";
 import { FanOut } from "../../../src/state/watch/fan-out.ts";
 import { PreviousRecordCache } from "../../../src/state/watch/previous-record-cache.ts";
@@ -146,6 +147,17 @@ export const mutants: readonly Mutant[] = [
   {
     name: "the previous value is outdated, because records were skipped",
     plant: () => replace(PreviousRecordCache.prototype, "continueAt", () => () => {}),
+  },
+  {
+    name: "an event is sent although an automatic compaction has removed its previous value",
+    plant: () =>
+      replace(EventBatch.prototype, "encode", (encode) => {
+        return function (this: EventBatch, at, withPrevious) {
+          const sizeBytes = encode.call(this, at, withPrevious);
+          this.incompleteRevision = 0;
+          return sizeBytes;
+        };
+      }),
   },
   {
     name: "filters are ignored",

@@ -8,6 +8,7 @@ import type { Member } from "../../../src/server/member/member.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
 import type { ApplyOutcome } from "../../../src/state/outcome.ts";
 import type { WatchLimits } from "../../../src/state/watch/watcher.ts";
+import { encodeCompactionEntry } from "../../../src/wire/generated/messages/quorate.ts";
 import {
   encodeDeleteRangeRequest,
   encodePutRequest,
@@ -17,7 +18,6 @@ import {
   encodeLeaseRevokeRequest,
 } from "../../../src/wire/generated/messages/rpc-lease.ts";
 import {
-  encodeCompactionRequest,
   encodeTxnRequest,
   type RequestOpInit,
 } from "../../../src/wire/generated/messages/rpc-txn.ts";
@@ -232,7 +232,8 @@ export class WatchSimulation {
     const isCompacted = this.#random.oneIn(4);
     this.#propose(RequestField.DeleteRange, body, ({ deleted, revision }) => {
       if (!isCompacted || deleted === 0) return;
-      this.#propose(RequestField.Compaction, encodeCompactionRequest({ revision }), () => {
+      const entry = encodeCompactionEntry({ revision, autoMaintenance: this.#random.oneIn(2) });
+      this.#propose(RequestField.Compaction, entry, () => {
         this.#watch(this.#pickClient(), {
           key: bytes(""),
           rangeEnd: bytes("\0"),
@@ -253,8 +254,11 @@ export class WatchSimulation {
   }
 
   #compact(): void {
-    const revision = Math.max(1, this.member.status.revision - this.#random.below(30));
-    this.#propose(RequestField.Compaction, encodeCompactionRequest({ revision }));
+    // An automatic compaction stays close to the newest revision, so that it overtakes deliveries.
+    const autoMaintenance = this.#random.oneIn(2);
+    const age = this.#random.below(autoMaintenance ? 3 : 30);
+    const revision = Math.max(1, this.member.status.revision - age);
+    this.#propose(RequestField.Compaction, encodeCompactionEntry({ revision, autoMaintenance }));
   }
 
   /** Attaches three keys to a new lease and revokes it, which deletes them at one revision. */

@@ -13,7 +13,7 @@ import {
 } from "../../../src/wire/generated/messages/rpc-watch.ts";
 import type { MethodTable, StreamHandler } from "../../../src/wire/rpc.ts";
 import { FakeStream } from "../../support/fake-call.ts";
-import type { WatchRecord } from "./guarantees.ts";
+import type { Received, WatchRecord } from "./guarantees.ts";
 
 export class ClientWatch implements WatchRecord {
   readonly request: WatchCreateRequest;
@@ -34,8 +34,9 @@ export class ClientWatch implements WatchRecord {
     this.nextRevision = request.startRevision;
   }
 
-  receive(response: WatchResponse, compactRevision: number): void {
-    this.received.push({ response, compactRevision });
+  receive(received: Received): void {
+    this.received.push(received);
+    const { response } = received;
     // A fragmented response counts when its last part has arrived.
     if (response.fragment) return;
     const { revision } = response.header!;
@@ -98,21 +99,22 @@ export class WatchClient {
   }
 
   #receive(response: WatchResponse): void {
-    const { compactRevision } = this.member.mvcc;
+    const { compactRevision, tombstoneSummary } = this.member.mvcc;
+    const received = { response, compactRevision, floorRevision: tombstoneSummary.floorRevision };
     if (response.created) {
       const watch = this.#pendingCreates.shift();
       assert.ok(watch !== undefined, "a response for an unknown watcher");
-      watch.receive(response, compactRevision);
+      watch.receive(received);
       if (response.canceled) return;
       watch.id = response.watchId;
       assert.ok(!this.live.has(watch.id), `duplicate watch ID ${watch.id}`);
       this.live.set(watch.id, watch);
     } else if (response.watchId === -1n) {
-      for (const watch of this.live.values()) watch.receive(response, compactRevision);
+      for (const watch of this.live.values()) watch.receive(received);
     } else if (!(response.canceled && this.#compactedIds.delete(response.watchId))) {
       const watch = this.live.get(response.watchId);
       assert.ok(watch !== undefined, `a response for unknown watch ID ${response.watchId}`);
-      watch.receive(response, compactRevision);
+      watch.receive(received);
       if (response.canceled) this.live.delete(response.watchId);
       if (response.compactRevision > 0) this.#compactedIds.add(response.watchId);
     }

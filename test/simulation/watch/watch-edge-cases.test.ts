@@ -3,9 +3,11 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { defaultWatchLimits } from "../../../src/state/watch/watcher.ts";
+import { defaultWatchLimits, SOCKET_WRITE_COST } from "../../../src/state/watch/watcher.ts";
 import {
+  decodeDeleteRangeResponse,
   decodePutResponse,
+  encodeDeleteRangeRequest,
   encodePutRequest,
 } from "../../../src/wire/generated/messages/rpc-kv.ts";
 import {
@@ -25,6 +27,7 @@ import { WatchClient } from "./watch-client.ts";
 
 const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
 const key = bytes("k");
+const PREFIX = { key: bytes("a/"), rangeEnd: bytes("a0") };
 
 function put(member: MemberApi, value: Uint8Array = key): number {
   const request = encodePutRequest({ key, value });
@@ -269,4 +272,62 @@ test("the scans of large quiet ranges do not delay the watcher of a single key",
   const single = client(member).watch({ key, startRevision });
   for (let step = 0; step < 5; step++) watch.continueCatchUp();
   assert.deepEqual(revisions(single.received), [revision]);
+});
+
+/** Deletes 20 keys in a revision that counts as large, and returns that revision. */
+function deleteManyKeys(member: MemberApi): number {
+  Object.assign(member.member.watch.limits, { largeRevisionRecords: 3, sliceRecords: 4 });
+  for (let n = 0; n < 20; n++) putKey(member, `a/${n}`);
+  putKey(member, "a/0");
+  const request = encodeDeleteRangeRequest(PREFIX);
+  return member.invoke(Paths.KV.DeleteRange, request, decodeDeleteRangeResponse).header!.revision;
+}
+
+test("a large delete keeps its previous values if an automatic compaction passes it midway", () => {
+  const member = startSingleMember();
+  const { watch, state, mvcc } = member.member;
+  const startRevision = deleteManyKeys(member);
+  const later = putKey(member, "other");
+  const watcher = client(member).watch({ ...PREFIX, startRevision, prevKv: true });
+  for (let step = 0; step < 2; step++) watch.continueCatchUp();
+  assert.equal(mvcc.pins.count, 1, "the delete is not being read");
+  state.compaction.schedule(later, "auto-maintenance");
+  member.world.runFor(1000);
+  const events = watcher.received.flatMap(({ response }) => response.events);
+  assert.equal(events.filter(({ prevKv }) => prevKv !== undefined).length, 20);
+});
+
+test("a watcher is canceled if a large delete is compacted while the slice before it is sent", () => {
+  const member = startSingleMember();
+  const { watch, state } = member.member;
+  const deletedAt = deleteManyKeys(member);
+  const later = putKey(member, "other");
+  // Two watchers share a slice that holds one put and ends before the delete.
+  const options = { ...PREFIX, startRevision: deletedAt - 1 };
+  const stream = client(member);
+  const watchers = [stream.watch(options), stream.watch(options)];
+  Object.assign(watch.limits, { stepBudget: SOCKET_WRITE_COST + 1 });
+  watch.continueCatchUp();
+  const counts = watchers.map(({ received }) => revisions(received).length);
+  assert.deepEqual(counts.sort(), [0, 1], "the slice is not half sent");
+  state.compaction.schedule(later, "auto-maintenance");
+  for (let step = 0; step < 1000; step++) state.compaction.step();
+  member.world.runFor(1000);
+  for (const { received } of watchers)
+    assert.equal(received.at(-1)!.response.compactRevision, later);
+});
+
+test("a watcher with prev_kv that starts at an automatic compaction is sent to the next revision", () => {
+  const member = startSingleMember();
+  const [, compacted, next] = [put(member), put(member), put(member)];
+  member.member.state.compaction.schedule(compacted, "auto-maintenance");
+  const watchFrom = (startRevision: number, prevKv: boolean) => {
+    const { received } = client(member).watch({ key, startRevision, prevKv });
+    member.world.runFor(100);
+    return received;
+  };
+  assert.deepEqual(revisions(watchFrom(compacted, false)), [compacted, next]);
+  const canceled = watchFrom(compacted, true);
+  assert.deepEqual([revisions(canceled), canceled.at(-1)!.response.compactRevision], [[], next]);
+  assert.equal(watchFrom(next, true).at(-1)!.response.events[0]!.prevKv!.modRevision, compacted);
 });
