@@ -13,15 +13,14 @@ import type { ApplyOutcome } from "../../src/state/outcome.ts";
 import type { State } from "../../src/state/state.ts";
 import type { Backend } from "../../src/storage/backend.ts";
 import { Errors } from "../../src/wire/errors.ts";
+import { encodeCompactionEntry } from "../../src/wire/generated/messages/quorate.ts";
 import { encodePutRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
-import {
-  decodeCompactionRequest,
-  encodeCompactionRequest,
-} from "../../src/wire/generated/messages/rpc-txn.ts";
+import { decodeCompactionRequest } from "../../src/wire/generated/messages/rpc-txn.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
 import type { RpcError } from "../../src/wire/status.ts";
 import { Schedule, SimClock } from "./sim-clock.ts";
 import { TestCluster } from "./test-cluster.ts";
+import { WatchClient } from "./watch/watch-client.ts";
 
 const MINUTE_MS = 60_000;
 const HOUR_MS = 60 * MINUTE_MS;
@@ -87,7 +86,7 @@ class Fixture {
     assert.equal(field, RequestField.Compaction);
     const { revision, physical } = decodeCompactionRequest(bytes);
     assert.equal(physical, false);
-    assert.deepEqual(bytes, encodeCompactionRequest({ revision }), "the entry must match etcd's");
+    assert.deepEqual(bytes, encodeCompactionEntry({ revision, autoMaintenance: true }));
     const failure = this.failures.shift();
     const minutes = this.schedule.nowMs / MINUTE_MS;
     this.compacted.push(`${minutes}m ${revision}${failure === undefined ? "" : " failed"}`);
@@ -256,3 +255,32 @@ test("a member compacts all but the latest 1,000 revisions every 5 minutes", () 
     "20m finished 1001",
   ]);
 });
+
+for (const setting of [
+  { mode: "periodic", periodMs: 5 * MINUTE_MS },
+  { mode: "revision", retention: 10 },
+] as const) {
+  test(`a watch on a quiet key resumes after a compaction in ${setting.mode} mode`, () => {
+    const cluster = TestCluster.started({ size: 3, options: { autoCompaction: setting } });
+    const leader = cluster.leader!;
+    cluster.put(leader, "leader", "one");
+    const startRevision = leader.status.revision + 1;
+    for (let minute = 0; minute < 20; minute++) {
+      for (let put = 0; put < 5; put++) cluster.put(leader, "status", "up");
+      cluster.world.runFor(MINUTE_MS);
+    }
+    const watches = cluster.running.map((member) => {
+      assert.ok(member.mvcc.compactRevision > startRevision);
+      const client = new WatchClient(member, cluster.api(member).methods);
+      return ["leader", "status"].map((key) =>
+        client.watch({ key: Buffer.from(key), startRevision }),
+      );
+    });
+    cluster.put(leader, "leader", "two");
+    cluster.world.runFor(1000);
+    for (const [quiet, busy] of watches) {
+      assert.equal(quiet!.received.at(-1)!.response.events.length, 1);
+      assert.ok(busy!.received.at(-1)!.response.compactRevision > 0);
+    }
+  });
+}

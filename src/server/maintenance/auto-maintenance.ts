@@ -6,6 +6,8 @@
 // - policy.ts: compaction, defragmentation and disarming NOSPACE, based on space and memory. It may
 //   compact ahead of the retention schedule, and cuts the retention short if it does not fit.
 //
+// The compactions of both are marked as automatic, so watches and reads of quiet keys survive them.
+//
 // Each rule of the policy has its own task, which waits until the rule gives a reason to act. The
 // action is logged, recorded as an event and counted. With --auto-maintenance=observe, it is not
 // executed.
@@ -183,7 +185,7 @@ export class AutoMaintenance {
     if (revision === undefined) return;
     const fields = { revision, ...retention.logFields };
     log.info(`starting ${what}`, fields);
-    const result = yield* attempt(this.#proposeCompaction({ revision }));
+    const result = yield* attempt(this.#proposeCompaction(revision));
     if (result instanceof Error) {
       const interval = formatDurationMs(retention.intervalMs);
       log.warn(`failed ${what}`, { ...fields, "retry-interval": interval, error: result.message });
@@ -318,7 +320,7 @@ export class AutoMaintenance {
   *#compact(revision: number): Task<"done" | "skipped"> {
     const { state, backend } = this.#deps;
     if (revision <= Math.max(1, state.mvcc.compactRevision)) return "skipped";
-    const job = yield* this.#proposeCompaction({ revision, autoMaintenance: true });
+    const job = yield* this.#proposeCompaction(revision);
     this.#compactedRevision = revision;
     if (job !== null) yield* waitFor((resume) => job.whenDone(resume));
     yield* waitFor((resume) => backend.commit(resume));
@@ -326,12 +328,9 @@ export class AutoMaintenance {
   }
 
   /** Waits until the entry is applied. Returns the job that deletes the records, if any. */
-  *#proposeCompaction(entry: {
-    revision: number;
-    autoMaintenance?: true;
-  }): Task<CompactionJob | null> {
+  *#proposeCompaction(revision: number): Task<CompactionJob | null> {
     const { admission, state } = this.#deps;
-    const body = encodeCompactionEntry(entry);
+    const body = encodeCompactionEntry({ revision, autoMaintenance: true });
     const outcome = yield* attempt(proposeInternal(admission, RequestField.Compaction, body));
     if (!(outcome instanceof Error)) return outcome.compaction;
     // A revision that a client has already compacted counts as success.
