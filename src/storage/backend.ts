@@ -569,10 +569,10 @@ export class Backend {
    */
   *defragmentOffline(): Steps {
     const { batches, store } = this.#queue;
-    const isUnchanged = batches.every(
-      (batch) => batch.changeCount === 0 && batch.records.count === 0,
-    );
-    assert(isUnchanged && batches.length === 1, "defragmentation of a database that has changes");
+    // Opening a file of etcd's puts changes into the open batch. The copy has the same content as
+    // the file, and lacks checksums if the file does, so that batch applies to the copy as well.
+    const isUnchanged = batches.length === 1 && batches[0]!.records.count === 0;
+    assert(isUnchanged, "defragmentation of a database that has changes");
     const options = { ...this.#options, metrics: this.metrics, store };
     this.#queue.switchToCopy(yield* defragmentOffline(options));
   }

@@ -267,7 +267,7 @@ export class CommitQueue {
     this.#atNextCut.push(task);
   }
 
-  /** Switches to a defragmented copy of the file. Only valid before any change has been made. */
+  /** Switches to a defragmented copy of the file. Only valid before any record is written. */
   switchToCopy(store: Store): void {
     const isUnchanged = !this.#isBusy && this.#openBatch.records.count === 0;
     assert(isUnchanged, "the database was switched to a copy after it had changed");

@@ -2,8 +2,9 @@
 // files.
 
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
+import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
+import { cpSync } from "node:fs";
 import { type AddressInfo, connect, createServer, type Socket } from "node:net";
 import { join } from "node:path";
 import { type TestContext, test } from "node:test";
@@ -11,6 +12,7 @@ import type { Client } from "../../src/client/rpc/client.ts";
 import { stockBinaries } from "../../tools/stock.ts";
 import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { freePorts } from "../support/ports.ts";
+import { programPath } from "../support/programs.ts";
 import { temporaryDirectory } from "../support/temporary-directory.ts";
 import { atIntervals, until } from "../support/until.ts";
 
@@ -61,8 +63,12 @@ test("an idle watch resumes after an automatic compaction and a restart", async 
   await second.stop();
 });
 
-test("a key that etcd has deleted and compacted does not make its range look quiet", async () => {
-  const [dataDir, ports] = [join(root, "swap"), await freePorts()];
+/**
+ * Returns a data directory that Quorate has compacted automatically, and in which etcd has then
+ * deleted and compacted `key`. `expectCompacted` starts Quorate on it, or on a copy.
+ */
+async function directoryAfterEtcd(name: string) {
+  const [dataDir, ports] = [join(root, name), await freePorts()];
   const key = bytes("/db/leader");
   const ours = await MemberProcess.start(OUR_ETCD, dataDir, ports, FLAGS);
   const { revision } = (await ours.client.kv.put({ key })).header!;
@@ -76,12 +82,55 @@ test("a key that etcd has deleted and compacted does not make its range look qui
   await theirs.client.kv.compact({ revision: header!.revision, physical: true });
   await theirs.stop();
 
-  // At the second startup, Quorate was the last to write the file.
-  for (let startup = 0; startup < 2; startup++) {
-    const again = await MemberProcess.start(OUR_ETCD, dataDir, ports, FLAGS);
-    await assert.rejects(again.client.kv.range({ key, revision }), { message: /compacted/ });
-    await again.stop();
+  const expectCompacted = async (directory: string, flags: string[] = []): Promise<void> => {
+    // At the second startup, Quorate was the last to write the file.
+    for (let startup = 0; startup < 2; startup++) {
+      const again = await MemberProcess.start(OUR_ETCD, directory, ports, [...FLAGS, ...flags]);
+      await assert.rejects(again.client.kv.range({ key, revision }), { message: /compacted/ });
+      assert.equal((await again.client.kv.range({ key: bytes("/db/status") })).count, 1);
+      await again.stop();
+    }
+  };
+  return { dataDir, expectCompacted };
+}
+
+test("a key that etcd has deleted and compacted does not make its range look quiet", async () => {
+  const { dataDir, expectCompacted } = await directoryAfterEtcd("swap");
+  await expectCompacted(dataDir);
+});
+
+test("every offline command works on a file that etcd has used after Quorate", async (t) => {
+  const { dataDir, expectCompacted } = await directoryAfterEtcd("offline");
+  const copy = (name: string): string => {
+    const directory = join(root, `offline-${name}`);
+    cpSync(dataDir, directory, { recursive: true });
+    return directory;
+  };
+  const database = (directory: string): string => join(directory, "member/snap/db");
+  const commands: Record<string, (directory: string) => string[]> = {
+    defrag: (directory) => ["defrag", "--data-dir", directory],
+    doctor: (directory) => ["doctor", directory],
+    hashkv: (directory) => ["hashkv", database(directory)],
+    migrate: (directory) => ["migrate", "--data-dir", directory, "--target-version", "3.6"],
+    recover: (directory) => ["recover", "--data-dir", directory, "--yes"],
+    status: (directory) => ["snapshot", "status", database(directory)],
+  };
+  const etcdutl = (args: string[]) => execFileSync(programPath("etcdutl"), args, { stdio: "pipe" });
+  for (const [name, argsFor] of Object.entries(commands)) {
+    await t.test(name, async () => {
+      const directory = copy(name);
+      etcdutl(argsFor(directory));
+      await expectCompacted(directory);
+    });
   }
+  await t.test("restore", async () => {
+    const target = join(root, "offline-restored");
+    etcdutl(["snapshot", "restore", database(dataDir), "--skip-hash-check", "--data-dir", target]);
+    await expectCompacted(target);
+  });
+  await t.test("defragmentation at startup", () =>
+    expectCompacted(copy("startup"), ["--bootstrap-defrag-threshold-megabytes", "1"]),
+  );
 });
 
 /**
