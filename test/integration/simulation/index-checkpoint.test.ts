@@ -475,6 +475,17 @@ test("a corrupted checkpoint is removed at startup", () => {
   assert.deepEqual(fixture.checkpointFiles(), []);
 });
 
+test("a checkpoint that cannot be opened, for example because root owns it, is discarded", () => {
+  const fixture = new Fixture();
+  fixture.write(30);
+  fixture.stop();
+  const [name] = fixture.checkpointFiles();
+  fixture.machine.disk.shouldFail = (operation, path) =>
+    operation === "open" && path === `${FOLDER}/${name}`;
+  fixture.start();
+  assert.deepEqual(fixture.checkpointFiles(), []);
+});
+
 test("a shutdown during a periodic checkpoint writes another one", () => {
   const fixture = new Fixture();
   const { disk } = fixture.machine;
