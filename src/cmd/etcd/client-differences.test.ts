@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { clientDifferences } from "./client-differences.ts";
 
-const ALWAYS = ["endpoint status", "go_*", "negative revision"];
+const ALWAYS = ["endpoint status", "etcdctl backup", "go_*", "negative revision"];
 const TOPICS = [...ALWAYS, "bytes as an array", "412", "root role"];
 
 function topicsOf(versions: string[], facts: { hasGateway?: true; hasUsers?: true }): unknown[] {

@@ -19,7 +19,10 @@ export function clientDifferences({ versions, hasGateway, hasUsers }: ClusterFac
   const differences = [
     'scripts that parse "etcdctl endpoint status" must read IS LEADER from column 9 instead of 5, ' +
       'or use "-w json". "endpoint hashkv" and "snapshot status" have one more column, ' +
-      '"snapshot save" prints one more line, and ETCDCTL_API=2 has no effect',
+      'and "snapshot save" prints one more line',
+    'v2 commands (ETCDCTL_API=2), such as "etcdctl backup" and "etcdctl cluster-health", will fail. ' +
+      'Check your backup job: if it runs one before "snapshot save", as KubeKey\'s does, it may ' +
+      "stop there and save nothing",
     "dashboards and alerts that use go_* metrics get no data",
     "clients can no longer watch from a negative revision, request progress on a stream without " +
       "watchers, or send an undefined sort order",
