@@ -95,7 +95,8 @@ export type RevertOutcome =
   | "controlKey"
   | "leaseExpired"
   | "conflict"
-  | "tooLarge";
+  | "tooLarge"
+  | "overQuota";
 
 /** For each outcome, the number of keys and the names of the first keys. */
 export type RevertReport = Record<RevertOutcome, { count: number; readonly keys: string[] }>;
@@ -110,6 +111,7 @@ const OUTCOME_TEXTS: Readonly<Record<RevertOutcome, readonly [verb: string, reas
   leaseExpired: ["Skip", "whose lease has expired or was revoked"],
   conflict: ["Skipped", "that another client changed after the plan was made"],
   tooLarge: ["Skipped", "too large for a transaction"],
+  overQuota: ["Skipped", "that a full prefix quota rejected"],
 };
 
 /**
@@ -123,9 +125,13 @@ const MAX_BATCH_BYTES = 1 << 20;
 /** Bounds the memory of the lease cache to a few megabytes. */
 const MAX_CACHED_LEASES = 100_000;
 
-const TOO_LARGE = /request is too large|larger than max/i;
 const TOO_MANY_OPERATIONS = /too many operations/i;
-const LEASE_NOT_FOUND = /requested lease not found/i;
+/** The errors that a single key can cause, with the outcome for that key. */
+const KEY_ERRORS: readonly (readonly [RegExp, RevertOutcome])[] = [
+  [/requested lease not found/i, "leaseExpired"],
+  [/request is too large|larger than max/i, "tooLarge"],
+  [/quota of prefix .* exceeded/i, "overQuota"],
+];
 
 interface Change extends GuardedWrite {
   readonly outcome: RevertOutcome;
@@ -202,7 +208,7 @@ export class Revert {
   /**
    * Writes a batch. If the member rejects it, splits it in half and retries each half. Splitting
    * adapts to members with lower request limits, which a client cannot query. It also isolates a
-   * key whose lease expired after it was checked.
+   * key whose lease expired after it was checked, or whose prefix quota is full.
    */
   async #write(batch: readonly Change[]): Promise<void> {
     try {
@@ -212,13 +218,12 @@ export class Revert {
       }
     } catch (error) {
       const { message } = error as Error;
-      const isLeaseGone = LEASE_NOT_FOUND.test(message);
-      const isCausedByKey = isLeaseGone || TOO_LARGE.test(message);
-      if (batch.length > 1 && (isCausedByKey || TOO_MANY_OPERATIONS.test(message))) {
+      const outcome = KEY_ERRORS.find(([pattern]) => pattern.test(message))?.[1];
+      if (batch.length > 1 && (outcome !== undefined || TOO_MANY_OPERATIONS.test(message))) {
         await this.#write(batch.slice(0, batch.length >> 1));
         await this.#write(batch.slice(batch.length >> 1));
-      } else if (isCausedByKey) {
-        this.#record(this.result, isLeaseGone ? "leaseExpired" : "tooLarge", batch[0]!.key);
+      } else if (outcome !== undefined) {
+        this.#record(this.result, outcome, batch[0]!.key);
       } else throw error;
     }
   }
@@ -344,6 +349,11 @@ function emptyReport(): RevertReport {
 
 export function isAction(name: string): name is RevertAction {
   return REVERT_ACTIONS.some((action) => action === name);
+}
+
+/** Returns the number of keys that a revert has tried to write, but had to skip. */
+export function missedCount({ conflict, tooLarge, overQuota }: RevertReport): number {
+  return conflict.count + tooLarge.count + overQuota.count;
 }
 
 /** Returns the number of keys that a plan would write, or that a revert has written. */

@@ -171,24 +171,41 @@ test("batches adapt to the member's limits, and a key that cannot fit is reporte
   assert.deepEqual(await list("/d/"), expected);
 });
 
-test("a revert that fails halfway can be repeated", async () => {
+test("an incomplete revert can be repeated", async () => {
   await Promise.all(Array.from({ length: 40 }, (_, i) => put(`/e/${i}`, "old")));
   const args = `/e/ --to-revision=${await put("/e/last", "old")} --yes`;
   const expected = await list("/e/");
   await remove("/e/");
-  // A quota of 20 keys makes the revert fail partway.
+  // A quota of 20 keys rejects the other keys.
   await put(`${QUOTA_KEY_PREFIX}/e/`, ":20");
   const { code, err } = await revert(args);
   assert.equal(code, 1);
-  assert.match(
-    err,
-    /incomplete: .*quota.* It is safe to run the command again with --to-revision=/,
-  );
+  assert.match(err, /could not be reverted\. .* run the command again with --to-revision=/);
   const { length } = await list("/e/");
   assert.ok(length > 0 && length < expected.length, `${length} keys were restored`);
   await remove(QUOTA_KEY_PREFIX);
   assert.match((await revert(args)).out, new RegExp(`Reverted ${expected.length - length} keys`));
   assert.deepEqual(await list("/e/"), expected);
+});
+
+test("a full quota on events does not keep the rest of a namespace from being reverted", async () => {
+  const kept = ["namespaces/web", "services/specs/web/front"];
+  let revision = 0;
+  for (const key of ["events/web/a", ...kept]) revision = await put(`/k8s/${key}`, "");
+  await remove("/k8s/");
+  await put(`${QUOTA_KEY_PREFIX}/k8s/events/`, ":1");
+  await put("/k8s/events/other/a", "");
+  const args = `/k8s/ --kubernetes-namespace=web --to-revision=${revision} --yes`;
+  const { code, out } = await revert(args);
+  await remove(QUOTA_KEY_PREFIX);
+  assert.equal(code, 1);
+  assert.match(
+    out,
+    /Skipped 1 key that a full prefix quota rejected:\n {2}"\/k8s\/events\/web\/a"/,
+  );
+  assert.match(out, /NodePorts of reverted Services/);
+  assert.deepEqual(await list("/k8s/"), ["events/other/a=", ...kept.map((key) => `${key}=`)]);
+  assert.match((await revert(args)).out, /Reverted 1 key: .*\n$/);
 });
 
 test("--kubernetes-namespace selects a namespace's keys under every resource", async () => {

@@ -10,6 +10,7 @@ import {
   type GuardedWrite,
   isAction,
   type KeyVersion,
+  missedCount,
   planSections,
   REVERT_ACTIONS,
   type ReportSection,
@@ -49,6 +50,13 @@ interface RevertRequest extends Omit<RevertOptions, "prefix">, TargetRequest {
   readonly yes: boolean;
 }
 
+/** Where the API server stores Services, under its --etcd-prefix. */
+const SERVICES_PATH = "/services/specs/";
+/** The API server records allocated ports in one key outside all namespaces. */
+const NODE_PORT_WARNING =
+  "Warning: the NodePorts of reverted Services stay unreserved for a few minutes, until the API " +
+  "server repairs its allocations. Do not create Services meanwhile, or they may get the same ports.";
+
 async function runRevert(session: CtlSession, request: RevertRequest): Promise<void> {
   const { prefix, namespace } = request;
   const { callOptions } = session;
@@ -62,6 +70,7 @@ async function runRevert(session: CtlSession, request: RevertRequest): Promise<v
   const isSelected = namespace === "" ? undefined : namespaceFilter(latin1(prefix), namespace);
   await withTarget(session, { keyspace, request }, (target) => {
     const { baseRevision } = keyspace;
+    let hasWrittenService = false;
     const store: RevertStore = {
       readTarget: () => keyVersions(target.read()),
       targetChecksum: target.checksum,
@@ -70,11 +79,17 @@ async function runRevert(session: CtlSession, request: RevertRequest): Promise<v
       leaseExists: async (id) => (await leases.leaseTimeToLive({ id }, callOptions)).ttl !== -1,
       write: async (writes) => {
         const { responses } = await kv.txn({ success: writes.map(guardedTxn) }, callOptions);
+        hasWrittenService ||= writes.some(({ key, put }) => put && key.includes(SERVICES_PATH));
         return responses.map(({ responseTxn }) => responseTxn!.succeeded);
       },
     };
     const revert = new Revert(store, { ...request, prefix: latin1(prefix), isSelected });
-    return planAndApply(session, revert, { request, target, baseRevision });
+    return planAndApply(session, revert, {
+      request,
+      target,
+      baseRevision,
+      hasWrittenService: () => hasWrittenService,
+    });
   });
 }
 
@@ -82,7 +97,12 @@ async function runRevert(session: CtlSession, request: RevertRequest): Promise<v
 async function planAndApply(
   session: CtlSession,
   revert: Revert,
-  context: { request: RevertRequest; target: RevertTarget; baseRevision: number },
+  context: {
+    request: RevertRequest;
+    target: RevertTarget;
+    baseRevision: number;
+    hasWrittenService: () => boolean;
+  },
 ): Promise<void> {
   const { request, target, baseRevision } = context;
   const { prefix, namespace } = request;
@@ -127,8 +147,9 @@ async function planAndApply(
   const skipped = unplannedSkipSections(plan, result);
   if (skipped.length > 0) print(sectionsText(skipped));
   print(resultText(result));
-  const missedCount = result.conflict.count + result.tooLarge.count;
-  printJson(failureText === undefined && missedCount === 0 ? "reverted" : "incomplete");
+  if (context.hasWrittenService()) print(NODE_PORT_WARNING);
+  const missed = missedCount(result);
+  printJson(failureText === undefined && missed === 0 ? "reverted" : "incomplete");
   // Suggest --to-revision, because a relative --to-time such as 10m would select a later revision
   // on the next run.
   const again = `run the command again with --to-revision=${target.revision}`;
@@ -138,8 +159,8 @@ async function planAndApply(
       `the revert is incomplete: ${failureText}. It is safe to ${again}.`,
     );
   }
-  if (missedCount > 0) {
-    const problem = `${countOf(missedCount, "key")} could not be reverted`;
+  if (missed > 0) {
+    const problem = `${countOf(missed, "key")} could not be reverted`;
     throw new Exit(ExitCode.Error, `${problem}. To see a new plan, ${again}.`);
   }
 }
@@ -235,7 +256,8 @@ depends on what has happened to the key since the target time or revision:
 
 If another client changes a key after the plan was made, the key keeps that client's value. The
 command lists such keys and exits with status 1. A key that had a lease is attached to that lease
-again. If the lease no longer exists, the key is skipped.
+again. If the lease no longer exists, the key is skipped. A key that a full prefix quota rejects is
+skipped and listed too.
 
 The old values come from the cluster. If the target revision has been compacted, they come from
 continuous backup (--backup-continuous) instead. The command gets the backup location from the
