@@ -125,14 +125,18 @@ function reachableMembers({ members = [] }: HealthReport): MemberHealth[] {
   return members.filter(({ reachable }) => reachable);
 }
 
+/** Reports whether auto-maintenance is on, so that only live data counts against the quota. */
+function isSpaceManaged(health: HealthReport): boolean {
+  const resources = reachableMembers(health).flatMap(({ report }) => report?.resources ?? []);
+  return resources.some(({ scope }) => scope === LIVE_DATA_SCOPE);
+}
+
 function QuotaTile({ health }: { readonly health: HealthReport }) {
   const reports = reachableMembers(health).map(({ report }) => report);
-  const resources = reports.flatMap((report) => report?.resources ?? []);
-  if (!resources.some(({ scope }) => scope === LIVE_DATA_SCOPE))
+  if (!isSpaceManaged(health))
     return <ResourceTile health={health} kind="backend-quota" label="Backend quota" />;
   const ageMs = reports.map((report) => toNumber(report?.history_age_ms)).find((ms) => ms > 0);
-  const age = ageMs === undefined ? "" : ` History ${historyAgeText(ageMs)}.`;
-  const note = `The rest of the file is ${MANAGED_SPACE_TEXT}.${age}`;
+  const note = ageMs === undefined ? "" : `History ${historyAgeText(ageMs)}`;
   return <ResourceTile health={health} kind="backend-quota" label="Live data" note={note} />;
 }
 
@@ -275,7 +279,8 @@ const MEMBER_COLUMNS: readonly Column<MemberHealth>[] = [
   },
 ];
 
-function Members({ health: { members = [] } }: { readonly health: HealthReport }) {
+function Members({ health }: { readonly health: HealthReport }) {
+  const { members = [] } = health;
   const indexes = members
     .map((member) => toNumber(member.compared_index))
     .filter((index) => index > 0);
@@ -284,6 +289,7 @@ function Members({ health: { members = [] } }: { readonly health: HealthReport }
   return (
     <Card title="Members" aside={aside}>
       <Table label="Members" columns={MEMBER_COLUMNS} rows={members} rowKey={({ id }) => id} />
+      {isSpaceManaged(health) && <p class="note">DB size includes {MANAGED_SPACE_TEXT}.</p>}
     </Card>
   );
 }

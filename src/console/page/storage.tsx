@@ -1,11 +1,11 @@
 // The storage page: what fills the database, by prefix and by key, and how fast it is growing.
 
-import { useEffect } from "preact/hooks";
 import { shortDurationText } from "../../base/duration-text.ts";
 import { humanSize } from "../../base/human-size.ts";
 import { usageText } from "../../wire/health-report.ts";
 import { capitalize, formatCount } from "../format.ts";
 import { decodeKey, type Int64, toNumber } from "../messages.ts";
+import { breakDown } from "../prefix-breakdown.ts";
 import { formatKey } from "../value-text.ts";
 import {
   Breadcrumbs,
@@ -32,7 +32,7 @@ const COUNTERS = [
   "written_bytes",
 ] as const;
 
-type PrefixUsage = { readonly prefix?: string } & {
+type PrefixUsage = { readonly prefix?: string; readonly depth?: number } & {
   readonly [counter in (typeof COUNTERS)[number]]?: Int64;
 };
 
@@ -81,11 +81,13 @@ const POLL_MS = 30_000;
 /** A growth rate measured over less than ten minutes is mostly noise. */
 const MIN_FORECAST_WINDOW_MS = 600_000;
 const MAX_TOP_KEYS = 10;
+/** Reaches the namespaces of a custom resource, /registry/GROUP/RESOURCE/NAMESPACE/. */
+const MAX_DEPTH = 5;
 
 /** `subpath` is the percent-encoded prefix to break down. */
 export function StoragePage({ subpath }: { readonly subpath: string }) {
   const prefix = btoa(decodeURIComponent(subpath));
-  const usage = useQuery<UsageResponse>("admin/usage", { prefix, depth: 1 }, POLL_MS);
+  const usage = useQuery<UsageResponse>("admin/usage", { prefix, depth: MAX_DEPTH }, POLL_MS);
   const forecast = useQuery<ForecastResponse>("admin/forecast", {}, POLL_MS);
   return (
     <>
@@ -220,14 +222,9 @@ const PREFIX_COUNTER_COLUMNS: readonly Column<PrefixUsage>[] = [
 
 function Prefixes(props: { readonly rows: readonly PrefixUsage[]; readonly uptimeMs: number }) {
   // The first row is the requested prefix.
-  const [parent = {}, ...children] = props.rows;
+  const [parent = {}] = props.rows;
+  const children = breakDown(props.rows, totalBytes);
   const parentName = decodeKey(parent.prefix);
-  // If a single child prefix contains all keys of this prefix, redirect to that child's page.
-  const onlyChild =
-    children.length === 1 && children[0]!.keys === parent.keys ? children[0]!.prefix : undefined;
-  useEffect(() => {
-    if (onlyChild !== undefined) location.replace(pageUrl("storage", decodeKey(onlyChild)));
-  }, [onlyChild]);
   const rows = [...children, remainder(parent, children)].filter((row) => totalBytes(row) > 0);
   const columns: Column<PrefixUsage>[] = [
     {
