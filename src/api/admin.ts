@@ -84,11 +84,6 @@ export function adminMethods(member: AdminDeps): [string, Method][] {
       else respond(response);
     }),
     unaryRpc(Paths.Admin.Forecast, (_call, _request, respond) => respond(forecast(member))),
-    unaryRpc(Paths.Admin.MaintenanceLog, (_call, _request, respond) => {
-      const { mode, events } = member.autoMaintenance;
-      const actions = events.map((event) => ({ ...event, durationMs: Math.round(event.tookMs) }));
-      respond({ header: member.headers.encode(), autoMaintenance: mode, actions });
-    }),
     unaryRpc(Paths.Admin.Quotas, (_call, _request, respond) => {
       respond({ header: member.headers.encode(), quotas: quotaUsage(member) });
     }),
@@ -118,15 +113,14 @@ export function* encodeUsage(
       `it is included in ${JSON.stringify(trackedPrefix)}`;
     return new RpcError(Code.NotFound, `etcdserver: ${message}`);
   }
-  const mostWritten = scan.mostWritten();
   const head = encodeUsageResponse({
     header: member.headers.encode(),
     uptimeMs: Math.round(usage.uptimeMs),
   });
   const tail = encodeUsageResponse({
     largest: scan.largest().map(keyUsage),
-    mostWritten: mostWritten.map(keyUsage),
-    findings: findings(member, mostWritten),
+    mostWritten: scan.mostWritten().map(keyUsage),
+    findings: findings(member, scan),
     dbSize: backend.sizeBytes,
     dbSizeInUse: backend.sizeInUseBytes,
     dbSizeQuota: member.state.quota.reportedQuotaBytes,
@@ -166,14 +160,15 @@ function keyUsage({ key, bytes, version, createRevision, modRevision }: ScannedK
   return { key: latin1Bytes(key), bytes, version, createRevision, modRevision };
 }
 
-function findings(member: UsageSource, mostWritten: readonly ScannedKey[]): FindingInit[] {
+function findings(member: UsageSource, scan: TopKeysScan): FindingInit[] {
   const { mvcc, state, usage } = member;
   return findPatterns({
     space: mvcc.spaceUsage,
     currentRevision: mvcc.currentRevision,
     compactRevision: mvcc.compactRevision,
     isAutoCompacted: !state.quota.countsFile,
-    mostWritten,
+    mostWritten: scan.mostWritten(),
+    largestHistory: scan.largestHistory,
     leaseCount: state.leases.count,
     emptyLeaseCount: state.leases.emptyCount,
     consecutiveGrowthMinutes: usage.consecutiveGrowthMinutes,

@@ -39,6 +39,9 @@ export function diagnosticsMethods(
     }),
     unaryRpc(Paths.Admin.Events, (call, { memberId }) => respond(call, "events", memberId)),
     unaryRpc(Paths.Admin.Activity, (call, { memberId }) => respond(call, "activity", memberId)),
+    unaryRpc(Paths.Admin.MaintenanceLog, (call, { memberId }) =>
+      respond(call, "maintenance", memberId),
+    ),
     unaryRpc(Paths.Admin.BackupList, (call, { memberId }) => respond(call, "backups", memberId)),
     unaryRpc(Paths.Admin.Leases, (call, request, send) => {
       diagnostics.inspectLeases(request, credentialsOf(call), (response) => {

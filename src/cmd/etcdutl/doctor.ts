@@ -360,7 +360,7 @@ function checkDatabase(store: Store, path: string, report: Report): DatabaseStat
     appliedIndex: metaUint64(MetaKey.consistentIndex),
     term: metaUint64(MetaKey.term),
     directories: sizes.slice(0, MAX_PREFIX_ROWS),
-    mostWrittenKey: scan.mostWritten()[0]?.key,
+    mostWrittenKey: (scan.largestHistory ?? scan.mostWritten()[0])?.key,
   };
   noteSizes(path, stats, report);
   return stats;

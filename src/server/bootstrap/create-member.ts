@@ -274,6 +274,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     leases,
     readyOrWait: replication.readyOrWait,
     connectedClients: deps.connectedClients,
+    autoMaintenance: maintenance.scheduler.auto,
     auth,
     lockouts,
     reads: replication.reads,

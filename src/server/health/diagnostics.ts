@@ -1,5 +1,5 @@
-// Lets a client fetch one member's time series, event log, client activity and backups through any
-// member, and collects all members' records of leases.
+// Lets a client fetch one member's time series, event log, client activity, maintenance log and
+// backups through any member, and collects all members' records of leases.
 //
 // A browser can usually reach only the member that served the console. The console's content
 // security policy and the other members' certificates prevent it from connecting to the others. So
@@ -27,6 +27,7 @@ import {
   encodeActivityResponse,
   encodeBackupListResponse,
   encodeEventsResponse,
+  encodeMaintenanceLogResponse,
   encodeTimeSeriesResponse,
   type LeasesRequest,
   type LeasesResponseInit,
@@ -39,6 +40,7 @@ import type { Authentication } from "../auth/authentication.ts";
 import type { Backups } from "../backup/backups.ts";
 import { addReports, MAX_LISTED_LEASES, selectedIds, selectLeases } from "../leases/inspection.ts";
 import type { LeaseRecords } from "../leases/records.ts";
+import type { AutoMaintenance } from "../maintenance/auto-maintenance.ts";
 import type { MemberOptions } from "../options.ts";
 import { callPeer, type IncomingCall } from "../peer-rpc.ts";
 import type { ReadBarrier } from "../replication/reads.ts";
@@ -61,7 +63,7 @@ const MAX_REPORT_BYTES = 4 << 20;
  */
 const MAX_DIAGNOSTIC_SCANS = 16;
 
-const REPORTS = ["hour", "day", "events", "activity", "backups", "leases"] as const;
+const REPORTS = ["hour", "day", "events", "activity", "backups", "leases", "maintenance"] as const;
 /** "hour" and "day" are the two windows of the time series. */
 export type DiagnosticReport = (typeof REPORTS)[number];
 
@@ -80,6 +82,7 @@ interface Credentials {
 export interface DiagnosticsSources {
   readonly leases: { readonly records: Pick<LeaseRecords, "report"> };
   readonly backups: Pick<Backups, "list"> | undefined;
+  readonly autoMaintenance: Pick<AutoMaintenance, "mode" | "events">;
   readonly connectedClients: (() => Iterable<ClientInfo>) | undefined;
   readonly readyOrWait: ReadBarrier["readyOrWait"];
 }
@@ -228,12 +231,26 @@ export class Diagnostics {
     if (report === "backups") return yield* this.#encodeBackups();
     if (report === "activity") return yield* this.#limitScan(this.#encodeActivity());
     if (report === "events") return encodeEventsResponse({ events: events.list() });
+    if (report === "maintenance") return this.#encodeMaintenanceLog();
     const samples = usage.timeSeries[report];
     const endUnixMs = Math.round(clock.wallMs() - (clock.monotonicMs() - samples.lastMs));
     return encodeTimeSeriesResponse({
       endUnixMs,
       stepMs: samples.stepMs,
       series: samples.series(),
+    });
+  }
+
+  #encodeMaintenanceLog(): Uint8Array {
+    const { autoMaintenance, members, memberId } = this.#deps;
+    const { mode, events } = autoMaintenance;
+    const member = members.find(memberId)?.name ?? "";
+    // A member without a name has never started.
+    const peers = members.all().filter(({ id, name }) => id !== memberId && name !== "");
+    return encodeMaintenanceLogResponse({
+      autoMaintenance: mode,
+      actions: events.map((event) => ({ ...event, member, durationMs: Math.round(event.tookMs) })),
+      memberIds: peers.map(({ id }) => id),
     });
   }
 

@@ -21,6 +21,8 @@ import { PeerError } from "../../io/peer-error.ts";
 import { failingTasks } from "../../io/supervise.ts";
 import { all, race, runJob, sleep, type Task, type TaskScope, waitFor } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
+import { Column } from "../../state/accounting/prefix-tree.ts";
+import { GUARANTEED_QUOTA_RATIO } from "../../state/accounting/quota.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { checksumText } from "../../storage/checksum.ts";
@@ -62,12 +64,12 @@ import type { ServerMetrics } from "../server-metrics.ts";
 import type { SnapshotSubsystem } from "../snapshots/subsystem.ts";
 import type { EventLog } from "../usage/event-log.ts";
 import { RequestWindow } from "../usage/request-window.ts";
-import { largestPrefixesText } from "../usage/usage.ts";
+import { hasKubernetesKeys, largestPrefixesText } from "../usage/usage.ts";
 import type { UsageMonitor } from "../usage/usage-monitor.ts";
 import type { Elections } from "./elections.ts";
 import type { FollowerLagMeter } from "./follower-lag.ts";
 import type { LinkMonitor } from "./link-monitor.ts";
-import type { SpaceObservation } from "./observation.ts";
+import type { HistoryObservation, SpaceObservation } from "./observation.ts";
 import { evaluateCluster } from "./problems.ts";
 import { type Audience, redact } from "./redaction.ts";
 import { evaluateMemory, evaluateResource, type ProcessStats, withoutPaths } from "./resources.ts";
@@ -109,7 +111,10 @@ export interface HealthSources {
   readonly integrity: Pick<IntegritySubsystem, "report" | "consistency" | "quarantine">;
   readonly snapshots: Pick<SnapshotSubsystem, "report">;
   readonly maintenance: Pick<MaintenanceSubsystem, "report">;
-  readonly usage: Pick<UsageMonitor, "timeSeries" | "currentSizes" | "uptimeMs">;
+  readonly usage: Pick<
+    UsageMonitor,
+    "timeSeries" | "currentSizes" | "uptimeMs" | "clients" | "scanTopKeys"
+  >;
   readonly events: Pick<EventLog, "timesOf" | "list" | "exitReason">;
   readonly lockouts: Pick<Lockouts, "list">;
   readonly backups: BackupStatus | undefined;
@@ -140,6 +145,9 @@ interface HealthDeps extends HealthSources, Pick<MemberCore, "disk" | "dataDir" 
   readonly instanceId: string;
 }
 
+/** A report does not wait longer than this for the scan that finds the key with the most history. */
+const MAX_KEY_SCAN_WAIT_MS = 250;
+
 /** The results of one round of probes. */
 interface Probes {
   readonly startedMs: number;
@@ -147,6 +155,8 @@ interface Probes {
   readonly commitIndex: number;
   readonly responses: ReadonlyMap<bigint, PeerContact | PeerError>;
   readonly comparison: ComparisonResult;
+  /** Present while a member cuts the history short. */
+  readonly history: HistoryObservation | undefined;
 }
 
 interface Waiter {
@@ -230,12 +240,33 @@ export class Health {
     const startedMs = clock.monotonicMs();
     const commitIndex = raft.commit;
     const [responses, comparison] = yield* all([this.#pollPeers(), consistency.compare()]);
-    const probes = { startedMs, commitIndex, responses, comparison };
+    const history = yield* this.#observeHistory(responses);
+    const probes = { startedMs, commitIndex, responses, comparison, history };
     this.#probes = probes;
     this.#cache.clear();
     this.#waiting = undefined;
     const label = { operation: "health reports", peer: null };
     yield* runJob(clock.jobs.internal, this.#respondToEach(waiting, probes), label);
+  }
+
+  /** Finds out what fills the history, if a member has had to cut it short. */
+  *#observeHistory(responses: Probes["responses"]): Task<HistoryObservation | undefined> {
+    const { clock, maintenance, usage, state } = this.#deps;
+    const peerReports = [...responses.values()].filter(isContact).map(({ report }) => report);
+    if (![maintenance.report(), ...peerReports].some((report) => report?.retentionCutShort))
+      return undefined;
+    let largestKey: HistoryObservation["largestKey"];
+    const scanned = waitFor((resume) => {
+      usage.scanTopKeys((scan) => {
+        largestKey = scan.largestHistory;
+        resume();
+      });
+    });
+    yield* race([scanned, sleep(clock, MAX_KEY_SCAN_WAIT_MS)]);
+    return {
+      largestKey,
+      largestPrefixes: largestPrefixesText(state.mvcc.spaceUsage, Column.HistoryBytes),
+    };
   }
 
   /** Responds to one caller per step, so that many callers do not block the event loop. */
@@ -286,6 +317,7 @@ export class Health {
     const { backend, clock, processStats } = this.#deps;
     const { admission, diskHealth, integrity, snapshots, maintenance } = this.#deps;
     const stats = processStats?.();
+    const { heaviestWriter } = this.#deps.usage.clients;
     return {
       version: PRODUCT_VERSION,
       etcdVersion: ETCD_VERSION,
@@ -324,6 +356,8 @@ export class Health {
       ...snapshots.report(),
       ...maintenance.report(),
       historyAgeMs: this.#historyAgeMs(),
+      heaviestWriter: heaviestWriter?.client,
+      heaviestWriterBytesPerSecond: heaviestWriter?.bytesPerSecond ?? 0,
       ...this.#history(),
     };
   }
@@ -443,6 +477,8 @@ export class Health {
       prefixQuotas,
       alarms: state.alarms.list(AlarmType.NONE), // NONE selects all types.
       space: state.alarms.isActive(AlarmType.NOSPACE) ? this.#space(audience) : undefined,
+      history: audience === "admin" ? probes.history : undefined,
+      isKubernetes: audience === "admin" && hasKubernetesKeys(state.mvcc.spaceUsage),
       leaderChanges: elections.unplannedCount,
       heartbeatMs: options.tickMs,
     });
@@ -562,13 +598,13 @@ export class Health {
     const growthPerMs = isCompacted
       ? usage.timeSeries.liveBytesPerMs(now)
       : usage.timeSeries.inUseBytesPerMs(now);
-    return evaluateResource({
-      kind: "backend-quota",
-      scope: state.quota.countsFile ? "" : LIVE_DATA_SCOPE,
-      used: state.quota.usedBytes,
-      limit: state.quota.quotaBytes,
-      growthPerMs,
-    });
+    const { countsFile, usedBytes: used, quotaBytes: limit } = state.quota;
+    const scope = countsFile ? "" : LIVE_DATA_SCOPE;
+    // The write that raises the alarm is rejected, so the usage can stay below the limit.
+    const isExhausted =
+      state.alarms.isActive(AlarmType.NOSPACE) && used >= GUARANTEED_QUOTA_RATIO * limit;
+    const measurement = { kind: "backend-quota", scope, used, limit, growthPerMs } as const;
+    return evaluateResource(measurement, isExhausted ? 0 : undefined);
   }
 
   #space(audience: Audience): SpaceObservation | undefined {
@@ -577,7 +613,8 @@ export class Health {
     return {
       liveBytes: mvcc.spaceUsage.liveBytes,
       quotaBytes: quota.quotaBytes,
-      largestPrefixes: audience === "admin" ? largestPrefixesText(mvcc.spaceUsage) : "",
+      largestPrefixes:
+        audience === "admin" ? largestPrefixesText(mvcc.spaceUsage, Column.LiveBytes) : "",
       reclaimsAutomatically: !quota.countsFile,
     };
   }

@@ -10,6 +10,7 @@ import type {
 } from "../../wire/generated/messages/quorate.ts";
 import type { AlarmMember } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { displayName, type MemberState } from "../../wire/health-report.ts";
+import type { KeyHistorySize } from "../usage/usage.ts";
 
 /** What one member knows about the cluster. */
 export interface ClusterObservation {
@@ -29,6 +30,10 @@ export interface ClusterObservation {
   readonly alarms: readonly AlarmMember[];
   /** Present while the NOSPACE alarm is active. */
   readonly space?: SpaceObservation | undefined;
+  /** What fills the history. Present for an administrator, while a member cuts the history short. */
+  readonly history?: HistoryObservation | undefined;
+  /** True if the keys show that kube-apiserver is the client. Only an administrator is told. */
+  readonly isKubernetes?: boolean;
   /** See `Elections.unplannedCount`. */
   readonly leaderChanges: number;
   /** The reporter's heartbeat interval. */
@@ -43,6 +48,13 @@ export interface SpaceObservation {
   /** See `largestPrefixesText`. Empty unless the report is for an administrator. */
   readonly largestPrefixes: string;
   readonly reclaimsAutomatically: boolean;
+}
+
+export interface HistoryObservation {
+  /** See `TopKeysScan.largestHistory`. */
+  readonly largestKey: KeyHistorySize | undefined;
+  /** See `largestPrefixesText`. */
+  readonly largestPrefixes: string;
 }
 
 /** An observation, with the values that several rules derive from it. */

@@ -49,6 +49,7 @@ import {
   type Severity,
 } from "../../wire/problem-table.ts";
 import { ratesOf, selectorText, sumRejections } from "../admission/throttle-keys.ts";
+import { keyHistoryText } from "../usage/usage.ts";
 import { archiveProblems, backupProblems, lostBackupProblems } from "./backup-problems.ts";
 import { hungDiskProblems, slowDiskProblems } from "./disk-problems.ts";
 import { clockProblems, starvationProblems } from "./host-problems.ts";
@@ -502,7 +503,7 @@ function disputeDetails({ members, reporting }: Cluster): string[] {
   return details;
 }
 
-function noSpaceProblems({ members, alarms, space }: Cluster): KnownProblem[] {
+function noSpaceProblems({ members, alarms, space, isKubernetes }: Cluster): KnownProblem[] {
   const raisedBy = alarms
     .filter(({ alarm }) => alarm === AlarmType.NOSPACE)
     .map(({ memberID }) => memberNameById({ members }, memberID));
@@ -532,13 +533,20 @@ function noSpaceProblems({ members, alarms, space }: Cluster): KnownProblem[] {
     reclaimsAutomatically
       ? "The alarm then clears by itself."
       : 'After that, clear the alarm with "etcdctl reclaim".',
-    'If a client keeps adding keys, first stop it with "etcdctl throttle add" or "etcdctl quota set".',
+    isKubernetes ? KUBERNETES_NO_SPACE_ADVICE : NO_SPACE_ADVICE,
   );
   return [problem];
 }
 
-function retentionProblems({ reporting }: Cluster): KnownProblem[] {
-  const report = reporting.find((member) => member.report.retentionCutShort)?.report;
+const NO_SPACE_ADVICE =
+  'If a client keeps adding keys, first stop it with "etcdctl throttle add" or "etcdctl quota set".';
+/** A throttle would hit the whole control plane, because the API server is the only client. */
+const KUBERNETES_NO_SPACE_ADVICE =
+  'If objects such as events keep being added, first limit their prefix with "etcdctl quota set". ' +
+  'Then delete the objects themselves, because "kubectl delete namespace" fails during the alarm.';
+
+function retentionProblems(cluster: Cluster): KnownProblem[] {
+  const report = cluster.reporting.find((member) => member.report.retentionCutShort)?.report;
   if (report === undefined) return [];
   const promised = hasRetention(report.settings)
     ? "--auto-compaction-retention asks for"
@@ -549,12 +557,38 @@ function retentionProblems({ reporting }: Cluster): KnownProblem[] {
       summary: `less history is kept than ${promised}`,
       details: [
         age === "" ? "More did not fit." : `It ${age}, because more did not fit.`,
+        ...historyDetails(cluster),
+        ...heaviestWriterDetails(cluster),
         "Slow watchers and paged lists may have to start over.",
-        "To keep more, delete keys, or raise the quota, the memory limit or the disk space.",
+        cluster.isKubernetes
+          ? "To keep more, slow down the controller that writes these objects, or raise the quota, the memory limit or the disk space."
+          : "To keep more, write less, delete keys, or raise the quota, the memory limit or the disk space.",
       ],
-      checks: ["etcdctl auto-maintenance"],
+      checks: ["etcdctl auto-maintenance", "etcdctl top"],
     }),
   ];
+}
+
+function historyDetails({ history }: Cluster): string[] {
+  if (history?.largestKey !== undefined) {
+    const key = printable(Buffer.from(history.largestKey.key, "latin1").toString());
+    return [`The key ${key} has ${keyHistoryText(history.largestKey)}.`];
+  }
+  if (history === undefined || history.largestPrefixes === "") return [];
+  return [`The prefixes with the most history are ${printable(history.largestPrefixes)}.`];
+}
+
+/** A client can write through several members, so this adds up the rates that they report. */
+function heaviestWriterDetails({ reporting }: Cluster): string[] {
+  const reports = reporting.map(({ report }) => report).filter((report) => report.heaviestWriter);
+  const [heaviest] = groupBy(reports, (report) => selectorText(report.heaviestWriter!))
+    .map((group) => ({
+      name: selectorText(group[0].heaviestWriter!),
+      rate: group.reduce((sum, report) => sum + report.heaviestWriterBytesPerSecond, 0),
+    }))
+    .sort((a, b) => b.rate - a.rate);
+  if (heaviest === undefined) return [];
+  return [`The heaviest writer, at ${humanSize(heaviest.rate)}/s, is ${printable(heaviest.name)}.`];
 }
 
 interface ResourceAdvice {

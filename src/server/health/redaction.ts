@@ -145,6 +145,8 @@ const MEMBER_REPORT: Rules<MemberReport> = {
   compactionDebt: "public",
   retentionCutShort: "public",
   historyAgeMs: "public",
+  heaviestWriter: () => undefined,
+  heaviestWriterBytesPerSecond: "public",
   diskBudgetBytes: "public",
   diskFull: "public",
   writeSlowdownPercent: "public",

@@ -39,6 +39,8 @@ class WriteCounters {
   /** Number of writes, indexed by WriteKind. */
   readonly counts: number[] = [0, 0, 0, 0];
   bytes = 0;
+  /** `bytes` at the last `decayWriters`. */
+  sampledBytes = 0;
   rejected = 0;
   /** Writes and rejections, with exponential decay. */
   recentWrites = 0;
@@ -89,6 +91,8 @@ export class ClientTable {
   totalWrites = 0;
   writtenBytes = 0;
   rejectedWrites = 0;
+  /** The client that wrote the most bytes between the last two calls of `decayWriters`. */
+  heaviestWriter: { readonly client: ClientSelector; readonly bytesPerSecond: number } | undefined;
   readonly #maxClients: number;
   readonly #rows = new KeyedMap<string, ClientRow>();
   #writerCount = 0;
@@ -148,12 +152,27 @@ export class ClientTable {
 
   /** Ages the recent writes, and evicts long-idle writers. Call it every 10 seconds. */
   decayWriters(nowMs: number): void {
+    this.#findHeaviestWriter(nowMs - this.#lastDecayMs);
     this.#lastDecayMs = nowMs;
     for (const row of this.#rows.values()) {
       if (row.writer === null) continue;
       row.writer.recentWrites *= DECAY_PER_INTERVAL;
       row.writer.inheritedWeight *= DECAY_PER_INTERVAL;
       if (nowMs - row.writer.lastMs > MAX_IDLE_MS) this.#removeWriter(row);
+    }
+  }
+
+  #findHeaviestWriter(elapsedMs: number): void {
+    this.heaviestWriter = undefined;
+    let maxBytes = 0;
+    for (const { writer, client } of this.#rows.values()) {
+      if (writer === null) continue;
+      const bytes = writer.bytes - writer.sampledBytes;
+      writer.sampledBytes = writer.bytes;
+      if (bytes <= maxBytes) continue;
+      maxBytes = bytes;
+      const bytesPerSecond = Math.ceil((1000 * bytes) / Math.max(1, elapsedMs));
+      this.heaviestWriter = { client, bytesPerSecond };
     }
   }
 

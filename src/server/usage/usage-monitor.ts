@@ -34,8 +34,8 @@ const LOCK_ATTEMPT_DECAY = 0.9;
  */
 const MIN_SCAN_CACHE_MS = 5000;
 /**
- * For larger stores, the result of a key scan is cached for longer (a minute per million keys), so
- * that open web consoles cannot keep the member busy. Totals per prefix are not cached.
+ * For larger stores, the result of a key scan is cached for longer (a minute per million keys and
+ * old values), so that open web consoles cannot keep the member busy. Totals per prefix are not cached.
  */
 const SCAN_CACHE_MS_PER_KEY = 0.06;
 const MAX_SCAN_CACHE_MS = 300_000;
@@ -142,10 +142,11 @@ export class UsageMonitor {
   /** Calls `done` with a recent scan for the largest and the most frequently written keys. */
   scanTopKeys(done: (scan: TopKeysScan) => void): void {
     const cached = this.#cachedScan;
-    const { liveCount } = this.#deps.state.mvcc.index;
+    const { index, spaceUsage } = this.#deps.state.mvcc;
+    const recordCount = index.liveCount + spaceUsage.historyRecords;
     const reuseMs = Math.min(
       MAX_SCAN_CACHE_MS,
-      Math.max(MIN_SCAN_CACHE_MS, SCAN_CACHE_MS_PER_KEY * liveCount),
+      Math.max(MIN_SCAN_CACHE_MS, SCAN_CACHE_MS_PER_KEY * recordCount),
     );
     if (cached !== undefined && this.#deps.clock.monotonicMs() - cached.atMs < reuseMs) {
       done(cached.result);

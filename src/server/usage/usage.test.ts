@@ -88,6 +88,7 @@ test("a key is not reported as rewritten for its age, or after its history is go
       keyWith("stopped", 40e6, 98e6),
       keyWith("hourly", 9000, 100e6),
     ],
+    largestHistory: undefined,
     leaseCount: 0,
     emptyLeaseCount: 0,
     consecutiveGrowthMinutes: () => 0,
@@ -98,4 +99,30 @@ test("a key is not reported as rewritten for its age, or after its history is go
     findings.map(({ subject }) => subject),
     ["busy"],
   );
+});
+
+test("a large object that fills the history in a few writes is named, with fitting advice", () => {
+  const applied = new AppliedState();
+  const key = "/registry/configmaps/shop/state";
+  for (let i = 0; i < 500; i++) applied.put("/registry/leases/kube-system/scheduler", "");
+  for (let i = 0; i < 21; i++) applied.put(key, "v".repeat(100_000));
+  const { spaceUsage, currentRevision } = applied.state.mvcc;
+  const scan = scanOf(applied);
+  const [finding, ...others] = findPatterns({
+    space: spaceUsage,
+    currentRevision,
+    compactRevision: 0,
+    mostWritten: scan.mostWritten(),
+    largestHistory: scan.largestHistory,
+    leaseCount: 0,
+    emptyLeaseCount: 0,
+    consecutiveGrowthMinutes: () => 0,
+    recentLockAttempts: () => 0,
+    isAutoCompacted: false,
+  });
+  assert.deepEqual([finding!.subject, others], [key, []]);
+  assert.match(finding!.text, /^2\.0 MB in 20 old values, 98.*% of all history$/);
+  assert.match(finding!.advice, /the controller .* would not help/);
+  compactAll(applied);
+  assert.equal(scanOf(applied).largestHistory, undefined);
 });

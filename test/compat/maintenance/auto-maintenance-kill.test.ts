@@ -111,7 +111,7 @@ before(async () => {
 
 /** Returns the names of the actions that auto-maintenance has completed. */
 async function actionsOf({ client }: MemberProcess): Promise<string[]> {
-  const { actions } = await new Admin(client.engine).maintenanceLog();
+  const { actions } = await new Admin(client.engine).maintenanceLog({});
   return actions.filter(({ result }) => result === "done").map(({ action }) => action);
 }
 

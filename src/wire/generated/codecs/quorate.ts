@@ -17,9 +17,9 @@ export const Writer_DESCRIPTOR: MessageDescriptor<Writer, WriterInit> = /* @__PU
 export const WritersResponse_DESCRIPTOR: MessageDescriptor<WritersResponse, WritersResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.WritersResponse", "proto3", "header:1m uptime_ms:2i writers:3m* writes:4i bytes:5i lease_count:6i empty_lease_count:7i", () => [ResponseHeader_DESCRIPTOR, Writer_DESCRIPTOR]);
 export const ForecastRequest_DESCRIPTOR: MessageDescriptor<ForecastRequest, ForecastRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.ForecastRequest", "proto3");
 export const ForecastResponse_DESCRIPTOR: MessageDescriptor<ForecastResponse, ForecastResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.ForecastResponse", "proto3", "header:1m window_ms:2i db_size:3i db_size_in_use:4i db_size_quota:5i live_bytes:6i history_bytes:7i in_use_bytes_per_hour:8i live_bytes_per_hour:9i history_bytes_per_hour:10i revisions_per_hour:11i exhausted_in_ms:12i live_exhausted_in_ms:13i auto_maintenance:14s next_action:15s", () => [ResponseHeader_DESCRIPTOR]);
-export const MaintenanceLogRequest_DESCRIPTOR: MessageDescriptor<MaintenanceLogRequest, MaintenanceLogRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.MaintenanceLogRequest", "proto3");
-export const MaintenanceAction_DESCRIPTOR: MessageDescriptor<MaintenanceAction, MaintenanceActionInit> = /* @__PURE__ */ describeMessage("quoratepb.MaintenanceAction", "proto3", "unix_ms:1i action:2s reason:3s result:4s revision:5i bytes_before:6i bytes_after:7i duration_ms:8i");
-export const MaintenanceLogResponse_DESCRIPTOR: MessageDescriptor<MaintenanceLogResponse, MaintenanceLogResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.MaintenanceLogResponse", "proto3", "header:1m auto_maintenance:2s actions:3m*", () => [ResponseHeader_DESCRIPTOR, MaintenanceAction_DESCRIPTOR]);
+export const MaintenanceLogRequest_DESCRIPTOR: MessageDescriptor<MaintenanceLogRequest, MaintenanceLogRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.MaintenanceLogRequest", "proto3", "member_id:1U");
+export const MaintenanceAction_DESCRIPTOR: MessageDescriptor<MaintenanceAction, MaintenanceActionInit> = /* @__PURE__ */ describeMessage("quoratepb.MaintenanceAction", "proto3", "unix_ms:1i action:2s reason:3s result:4s revision:5i bytes_before:6i bytes_after:7i duration_ms:8i member:9s");
+export const MaintenanceLogResponse_DESCRIPTOR: MessageDescriptor<MaintenanceLogResponse, MaintenanceLogResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.MaintenanceLogResponse", "proto3", "header:1m auto_maintenance:2s actions:3m* member_ids:4U*", () => [ResponseHeader_DESCRIPTOR, MaintenanceAction_DESCRIPTOR]);
 export const QuotasRequest_DESCRIPTOR: MessageDescriptor<QuotasRequest, QuotasRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.QuotasRequest", "proto3");
 export const QuotaUsage_DESCRIPTOR: MessageDescriptor<QuotaUsage, QuotaUsageInit> = /* @__PURE__ */ describeMessage("quoratepb.QuotaUsage", "proto3", "prefix:1b max_bytes:2i max_keys:3i bytes:4i keys:5i problem:6s");
 export const QuotasResponse_DESCRIPTOR: MessageDescriptor<QuotasResponse, QuotasResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.QuotasResponse", "proto3", "header:1m quotas:2m*", () => [ResponseHeader_DESCRIPTOR, QuotaUsage_DESCRIPTOR]);
@@ -27,7 +27,7 @@ export const HealthReportRequest_DESCRIPTOR: MessageDescriptor<HealthReportReque
 export const HealthReport_DESCRIPTOR: MessageDescriptor<HealthReport, HealthReportInit> = /* @__PURE__ */ describeMessage("quoratepb.HealthReport", "proto3", "header:1m status:2s summary:3s reporter_id:4U unix_ms:5i leader_id:6U fault_tolerance:7n members:8m* problems:9m* prefix_quotas:10m* auto_maintenance:11s endpoints:12m* reporter_instance:30s", () => [ResponseHeader_DESCRIPTOR, MemberHealth_DESCRIPTOR, Problem_DESCRIPTOR, Resource_DESCRIPTOR, EndpointStatus_DESCRIPTOR]);
 export const EndpointStatus_DESCRIPTOR: MessageDescriptor<EndpointStatus, EndpointStatusInit> = /* @__PURE__ */ describeMessage("quoratepb.EndpointStatus", "proto3", "endpoint:1s member:2s leader:3s has_quorum:4t error:5s");
 export const MemberHealth_DESCRIPTOR: MessageDescriptor<MemberHealth, MemberHealthInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberHealth", "proto3", "id:1U name:2s peer_urls:3s* client_urls:4s* role:5s status:6s reachable:7t probe_error:8s raft_connected:9t last_contact_ms:10i etcd_version:11s raft_lag:12i revision:13i checksum:14s compared_index:15i diverged:16t report:17m probe_error_kind:18s", () => [MemberReport_DESCRIPTOR]);
-export const MemberReport_DESCRIPTOR: MessageDescriptor<MemberReport, MemberReportInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberReport", "proto3", "version:1s etcd_version:2s supervisor:3s leader_id:4U applied_index:5i db_size:6i db_size_in_use:7i resources:8m* certificates:9m* requests:10m backup:13m throttles:14m* quarantined:20t repair_error:21s disputed_by:22U* withheld_from:23U* unverified_copies:24U* evicted_data_paths:25s* compaction_debt:26i write_slowdown_percent:27i needed_wal_index:30i repeated_snapshots_to:31U* disk_hung:38t shedding_clients:39t disk_hang_ms:40i longest_disk_hang_ms:41i wal_sync_ms:42i* gave_up_leadership:43t links:46m* starved_percent:47i settings:56m* repair_count:57i last_repair_age_ms:58i recent_crashes:64i waits:65m locked_out_clients:66m* restart_risks:67m* trusted_cas:70m* peer_port_admits_clients:71t most_connected_address:72s leader_priority:80i retention_cut_short:88t follower_lags:92m* not_replicating_to:100U* exit_reason:101s failing_tasks:160m* files_deleted:161t disk_budget_bytes:180i disk_full:181t history_age_ms:182i", () => [Resource_DESCRIPTOR, Certificate_DESCRIPTOR, RequestCounts_DESCRIPTOR, BackupHealth_DESCRIPTOR, Throttle_DESCRIPTOR, PeerLink_DESCRIPTOR, Setting_DESCRIPTOR, Waits_DESCRIPTOR, LockedOutClient_DESCRIPTOR, RestartRisk_DESCRIPTOR, TrustedCa_DESCRIPTOR, FollowerLag_DESCRIPTOR, FailingTask_DESCRIPTOR]);
+export const MemberReport_DESCRIPTOR: MessageDescriptor<MemberReport, MemberReportInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberReport", "proto3", "version:1s etcd_version:2s supervisor:3s leader_id:4U applied_index:5i db_size:6i db_size_in_use:7i resources:8m* certificates:9m* requests:10m backup:13m throttles:14m* quarantined:20t repair_error:21s disputed_by:22U* withheld_from:23U* unverified_copies:24U* evicted_data_paths:25s* compaction_debt:26i write_slowdown_percent:27i needed_wal_index:30i repeated_snapshots_to:31U* disk_hung:38t shedding_clients:39t disk_hang_ms:40i longest_disk_hang_ms:41i wal_sync_ms:42i* gave_up_leadership:43t links:46m* starved_percent:47i settings:56m* repair_count:57i last_repair_age_ms:58i recent_crashes:64i waits:65m locked_out_clients:66m* restart_risks:67m* trusted_cas:70m* peer_port_admits_clients:71t most_connected_address:72s leader_priority:80i retention_cut_short:88t follower_lags:92m* not_replicating_to:100U* exit_reason:101s failing_tasks:160m* files_deleted:161t disk_budget_bytes:180i disk_full:181t history_age_ms:182i heaviest_writer:190m heaviest_writer_bytes_per_second:191i", () => [Resource_DESCRIPTOR, Certificate_DESCRIPTOR, RequestCounts_DESCRIPTOR, BackupHealth_DESCRIPTOR, Throttle_DESCRIPTOR, PeerLink_DESCRIPTOR, Setting_DESCRIPTOR, Waits_DESCRIPTOR, LockedOutClient_DESCRIPTOR, RestartRisk_DESCRIPTOR, TrustedCa_DESCRIPTOR, FollowerLag_DESCRIPTOR, FailingTask_DESCRIPTOR, ClientSelector_DESCRIPTOR]);
 export const FailingTask_DESCRIPTOR: MessageDescriptor<FailingTask, FailingTaskInit> = /* @__PURE__ */ describeMessage("quoratepb.FailingTask", "proto3", "name:1s duration_ms:2i error:3s");
 export const Waits_DESCRIPTOR: MessageDescriptor<Waits, WaitsInit> = /* @__PURE__ */ describeMessage("quoratepb.Waits", "proto3", "commit_ms:1i apply_ms:2i read_ms:3i write_ms:4i pause_ms:5i");
 export const LockedOutClient_DESCRIPTOR: MessageDescriptor<LockedOutClient, LockedOutClientInit> = /* @__PURE__ */ describeMessage("quoratepb.LockedOutClient", "proto3", "credential:1s client:2m error:3s rejections:4i idle_ms:5i", () => [ClientSelector_DESCRIPTOR]);
@@ -525,9 +525,11 @@ export function encodeForecastResponse(m: ForecastResponseInit): Uint8Array {
 }
 
 export interface MaintenanceLogRequest {
+  memberId: bigint;
 }
 
 export interface MaintenanceLogRequestInit {
+  readonly memberId?: bigint | undefined;
 }
 
 export function newMaintenanceLogRequest(): MaintenanceLogRequest {
@@ -563,6 +565,7 @@ export interface MaintenanceAction {
   bytesBefore: number;
   bytesAfter: number;
   durationMs: number;
+  member: string;
 }
 
 export interface MaintenanceActionInit {
@@ -574,6 +577,7 @@ export interface MaintenanceActionInit {
   readonly bytesBefore?: number | undefined;
   readonly bytesAfter?: number | undefined;
   readonly durationMs?: number | undefined;
+  readonly member?: string | undefined;
 }
 
 export function newMaintenanceAction(): MaintenanceAction {
@@ -604,12 +608,14 @@ export interface MaintenanceLogResponse {
   header: ResponseHeader | undefined;
   autoMaintenance: string;
   actions: MaintenanceAction[];
+  memberIds: bigint[];
 }
 
 export interface MaintenanceLogResponseInit {
   readonly header?: ResponseHeaderInit | Uint8Array | undefined;
   readonly autoMaintenance?: string | undefined;
   readonly actions?: readonly (MaintenanceActionInit | Uint8Array)[] | undefined;
+  readonly memberIds?: readonly bigint[] | undefined;
 }
 
 export function newMaintenanceLogResponse(): MaintenanceLogResponse {
@@ -985,6 +991,8 @@ export interface MemberReport {
   diskBudgetBytes: number;
   diskFull: boolean;
   historyAgeMs: number;
+  heaviestWriter: ClientSelector | undefined;
+  heaviestWriterBytesPerSecond: number;
 }
 
 export interface MemberReportInit {
@@ -1038,6 +1046,8 @@ export interface MemberReportInit {
   readonly diskBudgetBytes?: number | undefined;
   readonly diskFull?: boolean | undefined;
   readonly historyAgeMs?: number | undefined;
+  readonly heaviestWriter?: ClientSelectorInit | Uint8Array | undefined;
+  readonly heaviestWriterBytesPerSecond?: number | undefined;
 }
 
 export function newMemberReport(): MemberReport {

@@ -10,6 +10,7 @@ import {
 } from "../../../../../test/support/fake-etcdctl.ts";
 import { bytes } from "../../../../client/rpc/bytes.ts";
 import {
+  decodeMaintenanceLogRequest,
   encodeActivityResponse,
   encodeMaintenanceLogResponse,
   encodeUsageResponse,
@@ -69,6 +70,7 @@ const usage = byMethod({
       actions: [
         {
           unixMs: 1_700_000_000_000,
+          member: "m1",
           action: "compact",
           revision: 40,
           result: "done",
@@ -210,12 +212,26 @@ test("top omits prefixes without keys, history or writes", async () => {
 test("auto-maintenance prints its report", async () => {
   assert.equal(
     (await run(["auto-maintenance"], usage)).out,
-    `TIME                  ACTION      RESULT  BEFORE  AFTER   TOOK  REASON
-2023-11-14T22:13:20Z  compact 40  done    9.0 kB  1.0 kB  12ms  50 % of the quota is in use
+    `TIME                  MEMBER  ACTION      RESULT  BEFORE  AFTER   TOOK  REASON
+2023-11-14T22:13:20Z  m1      compact 40  done    9.0 kB  1.0 kB  12ms  50 % of the quota is in use
 
-This member runs with --auto-maintenance=on.
+The connected member runs with --auto-maintenance=on.
 `,
   );
+});
+
+test("auto-maintenance merges the members' logs, and warns about one that is missing", async () => {
+  const { out, err } = await run(["auto-maintenance"], {
+    respond({ message }) {
+      const { memberId } = decodeMaintenanceLogRequest(message);
+      if (memberId === 3n) throw new RpcError(Code.NotFound, "failed to query m3");
+      const action =
+        memberId === 0n ? { member: "m1", unixMs: 2000 } : { member: "m2", unixMs: 1000 };
+      return encodeMaintenanceLogResponse({ actions: [action], memberIds: [2n, 3n] });
+    },
+  });
+  assert.match(out, /:01Z +m2 .*\n.*:02Z +m1 /);
+  assert.match(err, /not included: .*failed to query m3/);
 });
 
 const READ_COMMANDS = [

@@ -17,7 +17,7 @@ import { tryInOrder } from "./endpoints.ts";
 
 async function takeBackup(session: CtlSession, admin: Admin): Promise<BackupResponse> {
   // The backup itself has no timeout, so first make sure that the member responds.
-  await admin.maintenanceLog({ ...session.callOptions, requireLeader: true });
+  await admin.maintenanceLog({}, { ...session.callOptions, requireLeader: true });
   let shown: { readonly step: string; readonly line: ProgressLine } | undefined;
   try {
     // Without a leader, the member would wait five minutes before it reports a failure.

@@ -143,7 +143,7 @@ export async function writeToOneMember<Response>(
   request: Request<Response>,
 ): Promise<Response> {
   const { client } = await queryAny(session, await endpointClients(session), (admin) =>
-    admin.maintenanceLog({ ...session.callOptions, requireLeader: true }),
+    admin.maintenanceLog({}, { ...session.callOptions, requireLeader: true }),
   );
   return client.call(request).catch((error: unknown) => {
     throw combinedError(new Map([[client, error]]));

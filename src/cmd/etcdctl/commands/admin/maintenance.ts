@@ -5,6 +5,7 @@ import { humanSize } from "../../../../base/human-size.ts";
 import { printable } from "../../../../base/printable.ts";
 import type { CommandBody } from "../../../../cli/command.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
+import type { Admin } from "../../../../client/rpc/generated/admin.ts";
 import {
   type MaintenanceAction,
   type MaintenanceLogResponse,
@@ -13,7 +14,7 @@ import {
 import { badArguments } from "../../../common/exit.ts";
 import { messageView, tableView, type View } from "../../../common/printers.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
-import { queryWithFailover } from "./endpoints.ts";
+import { endpointClients, failureText, queryAny, queryWithFailover } from "./endpoints.ts";
 
 /**
  * Warns about members that may not enforce quotas or throttles. Members that run etcd replicate
@@ -51,11 +52,12 @@ export function rateText(rate: number): string {
   return rate >= 100 ? numberText(Math.round(rate)) : rate.toFixed(1);
 }
 
-const HEADERS = ["time", "action", "result", "before", "after", "took", "reason"];
+const HEADERS = ["time", "member", "action", "result", "before", "after", "took", "reason"];
 
 function cells(event: MaintenanceAction): string[] {
   return [
     `${new Date(event.unixMs).toISOString().slice(0, 19)}Z`,
+    printable(event.member),
     event.revision === 0 ? event.action : `${event.action} ${event.revision}`,
     event.result,
     humanSize(event.bytesBefore),
@@ -70,21 +72,37 @@ function actionsView(response: MaintenanceLogResponse): View {
     ...messageView(response, MaintenanceLogResponse_DESCRIPTOR),
     ...tableView((table) => [
       table(HEADERS, response.actions.map(cells)),
-      `\nThis member runs with --auto-maintenance=${response.autoMaintenance}.\n`,
+      `\nThe connected member runs with --auto-maintenance=${response.autoMaintenance}.\n`,
     ]),
   };
 }
 
+/**
+ * Returns the first working endpoint's response, with the actions of all members. The endpoint
+ * relays the other members' logs, so that the operator's credentials go only to --endpoints.
+ */
+async function fetchAllActions(session: CtlSession): Promise<MaintenanceLogResponse> {
+  const logOf = (memberId: bigint) => (admin: Admin) =>
+    admin.maintenanceLog({ memberId }, session.callOptions);
+  const { client, response } = await queryAny(session, await endpointClients(session), logOf(0n));
+  const results = await Promise.allSettled(response.memberIds.map((id) => client.call(logOf(id))));
+  const actions = results.flatMap((result) => {
+    if (result.status === "fulfilled") return result.value.actions;
+    const reason = printable(failureText(result.reason));
+    session.console.err(`warning: a member's actions are not included: ${reason}\n`);
+    return [];
+  });
+  const all = [...response.actions, ...actions].sort((a, b) => a.unixMs - b.unixMs);
+  return { ...response, actions: all };
+}
+
 export const autoMaintenanceCommand: CommandBody<CtlSession> = {
-  long: `Lists a member's recent auto-maintenance actions and their reasons. For a compaction, BEFORE and
-AFTER show the bytes in use. For other actions, they show the file size. Each member keeps its own
-log. This command shows the log of the first endpoint that responds.`,
+  long: `Lists the recent auto-maintenance actions of all members, and their reasons. For a compaction, BEFORE
+and AFTER show the bytes in use. For other actions, they show the file size. A compaction affects
+every member, but is listed only for the one that requested it. A member forgets its actions when it
+restarts.`,
   prepare: () => async (session, args) => {
     if (args.length > 0) throw badArguments("auto-maintenance command accepts no arguments");
-    session.show(
-      actionsView(
-        await queryWithFailover(session, (admin) => admin.maintenanceLog(session.callOptions)),
-      ),
-    );
+    session.show(actionsView(await fetchAllActions(session)));
   },
 };

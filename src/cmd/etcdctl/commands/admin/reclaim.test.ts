@@ -10,11 +10,13 @@ import {
 } from "../../../../../test/support/fake-etcdctl.ts";
 import { temporaryDirectory } from "../../../../../test/support/temporary-directory.ts";
 import { encodeMemberListResponse } from "../../../../wire/generated/messages/rpc-cluster.ts";
+import { encodeRangeResponse } from "../../../../wire/generated/messages/rpc-kv.ts";
 import {
   AlarmType,
   encodeAlarmResponse,
   encodeStatusResponse,
 } from "../../../../wire/generated/messages/rpc-maintenance.ts";
+import { Code, RpcError } from "../../../../wire/status.ts";
 
 const header = { clusterId: 1n, memberId: 0xa2n, revision: 50, raftTerm: 2 };
 const READ_ONLY = ["Alarm", "MaintenanceLog", "MemberList", "Status"];
@@ -111,6 +113,22 @@ test("reclaim waits for every voter to finish compacting before it defragments",
   });
   const steps = methods.filter((method) => method === "Compact" || method === "Defragment");
   assert.deepEqual(steps, ["Compact", "Compact", "Defragment", "Defragment"]);
+});
+
+test("on etcd, reclaim recommends a retention only if Kubernetes does not compact already", async () => {
+  const adviceWith = async (objectCount: number): Promise<string> => {
+    const { respond } = cluster();
+    const { out } = await run(["reclaim", "--snapshot=", "--yes"], {
+      respond(call) {
+        if (call.path.endsWith("/MaintenanceLog")) throw new RpcError(Code.Unimplemented, "");
+        if (call.path.endsWith("/Range")) return encodeRangeResponse({ count: objectCount });
+        return respond!(call);
+      },
+    });
+    return out;
+  };
+  assert.match(await adviceWith(0), /Set --auto-compaction-retention/);
+  assert.match(await adviceWith(5), /API server already compacts.*fix their controller/s);
 });
 
 test("reclaim never overwrites a file", async (t) => {

@@ -10,12 +10,14 @@
 
 import { existsSync } from "node:fs";
 import { humanSize } from "../../../../base/human-size.ts";
+import { KUBERNETES_PREFIX } from "../../../../base/kubernetes-prefix.ts";
 import { maxOf } from "../../../../base/lists.ts";
 import type { CommandBody } from "../../../../cli/command.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
 import { Admin } from "../../../../client/rpc/generated/admin.ts";
 import { Cluster } from "../../../../client/rpc/generated/cluster.ts";
 import { Maintenance } from "../../../../client/rpc/generated/maintenance.ts";
+import { prefixEnd } from "../../../../client/rpc/key-range.ts";
 import { Kv } from "../../../../client/rpc/kv.ts";
 import { Lease } from "../../../../client/rpc/lease.ts";
 import { Errors } from "../../../../wire/errors.ts";
@@ -46,10 +48,17 @@ const TEST_LEASE_TTL_SECONDS = 10;
 const NEVER_COMPACTED =
   "The database will fill again, because nothing compacts it: it had never been compacted before.";
 const RARELY_COMPACTED = "The database will fill again if its history is not compacted in time.";
+const MIGRATE =
+  "- Migrate to Quorate, which compacts and defragments by itself. See docs/guides/migration.md.";
 const REMEDIES = `To prevent that, do one of the following:
   - Set --auto-compaction-retention=1h on every member, and restart them one at a time.
     The history of that period must fit in the quota.
-  - Migrate to Quorate, which compacts and defragments by itself. See docs/guides/migration.md.`;
+  ${MIGRATE}`;
+const KUBERNETES_ADVICE = `The database will fill again if five minutes of writes do not fit in the quota. A retention of an hour
+would not help, because the API server already compacts every five minutes. Do one of the following:
+  - Find the objects that are written most with "etcdctl top", and fix their controller.
+  - Raise --quota-backend-bytes on every member, and restart them one at a time.
+  ${MIGRATE}`;
 
 interface ReclaimOptions {
   readonly dryRun: boolean;
@@ -145,12 +154,19 @@ class Reclaim {
         () => undefined,
         (error) => error,
       );
-    const adminError = await errorOf(new Admin(client).maintenanceLog(callOptions));
+    const adminError = await errorOf(new Admin(client).maintenanceLog({}, callOptions));
     if (!(adminError instanceof RpcError) || adminError.code !== Code.Unimplemented)
       return undefined;
+    const kv = new Kv(client);
+    const key = Buffer.from(KUBERNETES_PREFIX);
+    const objects = { key, rangeEnd: prefixEnd(key), countOnly: true, serializable: true };
+    const isKubernetes = await kv.range(objects, callOptions).then(
+      ({ count }) => count > 0,
+      () => false,
+    );
+    if (isKubernetes) return KUBERNETES_ADVICE;
     const oldest = { key: Uint8Array.of(0), revision: 1, countOnly: true, serializable: true };
-    const wasNeverCompacted =
-      (await errorOf(new Kv(client).range(oldest, callOptions))) === undefined;
+    const wasNeverCompacted = (await errorOf(kv.range(oldest, callOptions))) === undefined;
     return `${wasNeverCompacted ? NEVER_COMPACTED : RARELY_COMPACTED}\n${REMEDIES}`;
   }
 
