@@ -174,8 +174,8 @@ test("writers reports the clients that write", () => {
   assert.deepEqual([response.leaseCount, response.emptyLeaseCount], [1, 0]);
 });
 
-test("writers counts the writes rejected during a NOSPACE alarm", () => {
-  const harness = new Harness();
+test("writers counts a write that NOSPACE rejects once, whether or not it was proposed", () => {
+  const harness = new Harness({ quotaBackendBytes: 500_000 });
   const alarm = { action: AlarmAction.ACTIVATE, alarm: AlarmType.NOSPACE };
   harness.served.invoke(
     "/etcdserverpb.Maintenance/Alarm",
@@ -190,14 +190,16 @@ test("writers counts the writes rejected during a NOSPACE alarm", () => {
   for (const [path, request] of Object.entries(requests)) {
     assert.match(harness.served.invokeForError(path, request), /database space exceeded/);
   }
+  const overQuota = encodePutRequest({ ...put, value: new Uint8Array(600_000) });
+  assert.match(harness.served.invokeForError("/etcdserverpb.KV/Put", overQuota), /space exceeded/);
   const { writers } = harness.served.invoke(
     "/quoratepb.Admin/Writers",
     EMPTY,
     decodeWritersResponse,
   );
   assert.deepEqual(
-    writers.map(({ rejected }) => rejected),
-    [2],
+    writers.map(({ puts, txns, rejected }) => [puts, txns, rejected]),
+    [[0, 0, 3]],
   );
 });
 
@@ -306,6 +308,13 @@ test("usage metrics have bounded cardinality and aggregate the remainder", () =>
   assert.equal(sum, 50);
   assert.ok(keys.includes('quorate_prefix_keys{prefix="(other)"} 30'));
   assert.ok(lines.some((line) => /^quorate_client_writes_total\{.*\} 50$/.test(line)));
+});
+
+test("usage metrics have a series for each Kubernetes resource", () => {
+  const harness = new Harness();
+  harness.put("/registry/events/shop/a", "");
+  const metrics = renderMetrics(usageMetrics(harness.served.member), /* includeNames */ true);
+  assert.match([...metrics].join(""), /^quorate_prefix_keys\{prefix="\/registry\/events\/"\} 1$/m);
 });
 
 test("a deleted prefix loses its series, and its past writes do not move to the remainder", () => {

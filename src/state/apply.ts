@@ -234,8 +234,8 @@ function checkCorruptAlarm(state: State, field: number): RpcError | null {
 }
 
 /** While the NOSPACE alarm is active, rejects puts, lease grants and transactions with puts. */
-function checkNoSpaceAlarm(
-  state: State,
+export function checkNoSpaceAlarm(
+  state: Pick<State, "alarms">,
   field: number,
   data: Uint8Array,
   start: number,

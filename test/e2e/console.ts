@@ -716,6 +716,7 @@ async function outOfSpace(browser: Browser): Promise<void> {
   const runbookUrl = await page.evaluate<string>("document.querySelector('.problem a').href");
   assert.match(await (await fetch(runbookUrl)).text(), /^# Database space/);
   await page.getByText(/^CRITICAL: the backend quota is exhausted/).waitFor();
+  await page.locator(".tile.critical .meter.critical").waitFor();
   await screenshot(page, "no-space");
   await checkAccessibility(page);
   await navigate(page, keyRoute("/logs/0"));

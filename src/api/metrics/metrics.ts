@@ -10,7 +10,7 @@ import type { Archiver } from "../../server/backup/archiver.ts";
 import type { Backups } from "../../server/backup/backups.ts";
 import { groupBy } from "../../server/health/observation.ts";
 import type { Member } from "../../server/member/member.ts";
-import { prefixRows } from "../../server/usage/usage.ts";
+import { hasKubernetesKeys, prefixRows } from "../../server/usage/usage.ts";
 import { COLUMN_COUNT, Column } from "../../state/accounting/prefix-tree.ts";
 import { idText } from "../../state/members.ts";
 import type { HealthReport, PeerLink, Resource } from "../../wire/generated/messages/quorate.ts";
@@ -503,7 +503,7 @@ function leaseMetrics({ leaseClock: { metrics: m } }: Member): Metric[] {
 }
 
 // Storage usage and auto-maintenance metrics. To bound label cardinality, only the largest key
-// prefixes (two levels deep) and the busiest clients get their own series, and the rest are summed
+// prefixes (see `PREFIX_DEPTH`) and the busiest clients get their own series, and the rest are summed
 // as "(other)". `includeNames` is false if the scraper is not allowed to read prefix and client
 // names through the quoratepb.Admin API. The scraper then sees only the totals, as "(names
 // hidden)".
@@ -515,6 +515,8 @@ function leaseMetrics({ leaseClock: { metrics: m } }: Member): Metric[] {
 const MAX_PREFIX_SERIES = 20;
 const MAX_CLIENT_SERIES = 20;
 const PREFIX_DEPTH = 2;
+/** Two levels would put all of Kubernetes into one series, because "/" is the first. */
+const KUBERNETES_PREFIX_DEPTH = 3;
 const OTHER = "(other)";
 /**
  * Differs from `OTHER`, which would suggest that no prefix or client is large enough to be listed.
@@ -809,7 +811,8 @@ function archiveMetrics(archiver: Archiver): Metric[] {
 }
 
 function* prefixSamples({ mvcc }: Member, column: number, includeNames: boolean): Iterable<Sample> {
-  const rows = prefixRows(mvcc.spaceUsage, "", PREFIX_DEPTH, /* scan */ undefined)!;
+  const maxDepth = hasKubernetesKeys(mvcc.spaceUsage) ? KUBERNETES_PREFIX_DEPTH : PREFIX_DEPTH;
+  const rows = prefixRows(mvcc.spaceUsage, "", maxDepth, /* scan */ undefined)!;
   // The first row is for the empty prefix, so it covers all keys.
   const total = rows[0]!.sums[column]!;
   // A prefix at the deepest level reports the total of its subtree. To avoid double counting, a
@@ -819,7 +822,7 @@ function* prefixSamples({ mvcc }: Member, column: number, includeNames: boolean)
     .map(({ node, prefix, depth, sums }) => ({
       prefix: prefix === "" ? "(no prefix)" : prefix,
       value:
-        depth === PREFIX_DEPTH
+        depth === maxDepth
           ? sums[column]!
           : mvcc.spaceUsage.tree.counters[node * COLUMN_COUNT + column]!,
     }))

@@ -4,12 +4,7 @@ import type { ComponentChildren } from "preact";
 import { shortDurationText } from "../../base/duration-text.ts";
 import { countOf, percentOf } from "../../base/english.ts";
 import { humanSize } from "../../base/human-size.ts";
-import {
-  historyAgeText,
-  isWorking,
-  LIVE_DATA_SCOPE,
-  MANAGED_SPACE_TEXT,
-} from "../../wire/health-report.ts";
+import { isWorking, LIVE_DATA_SCOPE, MANAGED_SPACE_TEXT } from "../../wire/health-report.ts";
 import { alignSeries, recentSamples } from "../cluster-stats.ts";
 import { formatCount, formatLatency, formatRounded } from "../format.ts";
 import {
@@ -136,7 +131,7 @@ function QuotaTile({ health }: { readonly health: HealthReport }) {
   if (!isSpaceManaged(health))
     return <ResourceTile health={health} kind="backend-quota" label="Backend quota" />;
   const ageMs = reports.map((report) => toNumber(report?.history_age_ms)).find((ms) => ms > 0);
-  const note = ageMs === undefined ? "" : `History ${historyAgeText(ageMs)}`;
+  const note = ageMs === undefined ? "" : `About ${shortDurationText(ageMs)} of history`;
   return <ResourceTile health={health} kind="backend-quota" label="Live data" note={note} />;
 }
 

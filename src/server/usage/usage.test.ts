@@ -121,7 +121,7 @@ test("a large object that fills the history in a few writes is named, with fitti
     isAutoCompacted: false,
   });
   assert.deepEqual([finding!.subject, others], [key, []]);
-  assert.match(finding!.text, /^2\.0 MB in 20 old values, 98.*% of all history$/);
+  assert.match(finding!.text, /^2\.0 MB in 20 old values, 98% of all history$/);
   assert.match(finding!.advice, /the controller .* would not help/);
   compactAll(applied);
   assert.equal(scanOf(applied).largestHistory, undefined);

@@ -30,7 +30,7 @@ const HEADERS = [
 /** The default depth. It counts only levels at which the tree branches. */
 const DEFAULT_DEPTH = 2n;
 
-function totalBytes(row: PrefixUsage): number {
+export function totalBytes(row: PrefixUsage): number {
   return row.liveBytes + row.historyBytes;
 }
 

@@ -28,7 +28,7 @@ import { ESCAPE } from "../../../common/console.ts";
 import { badArguments } from "../../../common/exit.ts";
 import { tableView, type View } from "../../../common/printers.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
-import { dbSizeText, findingText } from "./du.ts";
+import { dbSizeText, findingText, totalBytes } from "./du.ts";
 import {
   codeOf,
   type EndpointClient,
@@ -144,7 +144,7 @@ function prefixRates(before: UsageResponse, after: UsageResponse, seconds: numbe
       bytes: Math.round((row.writtenBytes - (earlier.get(prefix)?.writtenBytes ?? 0)) / seconds),
     }))
     .filter(({ row, revisions }) => revisions > 0 || row.keys > 0 || row.historyBytes > 0)
-    .sort((a, b) => b.revisions - a.revisions || b.row.historyBytes - a.row.historyBytes)
+    .sort((a, b) => b.revisions - a.revisions || totalBytes(b.row) - totalBytes(a.row))
     .slice(0, MAX_ROWS);
 }
 
