@@ -390,16 +390,17 @@ function isConfChange(entry: Entry): boolean {
 // next entries, which a leader under load sends a moment later. A separate message costs the leader
 // a write, and each follower a Ready cycle. A follower that needs the index to respond to a client
 // still gets it immediately (raft/replication.ts). The cost is that watchers on other members see a
-// change a few milliseconds later.
+// change a millisecond later.
 //
-// The leader defers only while it sends batches of entries at most 5 ms apart. If no entries follow
-// within 5 ms of a commit, it sends the commit index in a separate message.
+// The leader defers only while it sends batches of entries at most 1 ms apart. If no entries follow
+// within 1 ms of a commit, it sends the commit index in a separate message.
 
 /**
  * Maximum time for which a new commit index is deferred. The leader also counts as under load if
- * its batches of entries are no further apart than this.
+ * its batches of entries are no further apart than this. With 5 ms, the 250 writes per second of a
+ * large Kubernetes cluster counted as load, and its watchers waited longer than on etcd.
  */
-const MAX_COMMIT_DELAY_MS = 5;
+const MAX_COMMIT_DELAY_MS = 1;
 
 class CommitDeferral {
   readonly #clock: Clock;
