@@ -73,7 +73,7 @@ const RELEASE_JOBS: readonly Job[] = [
   { name: "etcd-tests", command: `${E2E} etcd-tests`, needs: IPROUTE },
   {
     name: "monitoring",
-    command: `${E2E} monitoring && ${E2E} routine-week`,
+    command: `${E2E} monitoring && ${E2E} size-alerts && ${E2E} routine-week`,
     needs: { prometheus: "prometheus", promtool: "prometheus", strace: "strace" },
   },
   {

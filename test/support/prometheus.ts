@@ -92,17 +92,24 @@ export class Prometheus {
     return response.data.result;
   }
 
+  /** Runs the query of a dashboard panel that has this legend, or else the panel's first query. */
+  panel(title: string, legend?: string): Promise<Sample[]> {
+    const dashboard: {
+      panels: { title: string; targets: { expr: string; legendFormat: string }[] }[];
+    } = JSON.parse(readFileSync(join(findRoot(), "deploy/dashboard.json"), "utf8"));
+    const { targets } = dashboard.panels.find((panel) => panel.title === title)!;
+    const target = targets.find(
+      ({ legendFormat }) => legend === undefined || legendFormat === legend,
+    );
+    return this.query(target!.expr.replaceAll("$job", "etcd"));
+  }
+
   /** Returns what the dashboard's first row and the active alerts say, like `healthOf`. */
   async health(): Promise<{ dashboard: Health; alerts: string[] }> {
-    const { panels } = JSON.parse(readFileSync(join(findRoot(), "deploy/dashboard.json"), "utf8"));
-    const panel = (name: string): Promise<Sample[]> => {
-      const { targets } = panels.find(({ title }: { title: string }) => title === name);
-      return this.query(targets[0].expr.replace("$job", "etcd"));
-    };
     const [[status], [tolerance], problems, alerts] = await Promise.all([
-      panel("Status"),
-      panel("Fault tolerance"),
-      panel("Problems"),
+      this.panel("Status"),
+      this.panel("Fault tolerance"),
+      this.panel("Problems"),
       this.query('ALERTS{code!=""}'),
     ]);
     const namesOf = (samples: Sample[]): string[] =>
