@@ -145,7 +145,9 @@ interface HealthDeps extends HealthSources, Pick<MemberCore, "disk" | "dataDir" 
   readonly instanceId: string;
 }
 
-/** A report does not wait longer than this for the scan that finds the key with the most history. */
+/**
+ * A report does not wait longer than this for the scan that finds the key with the most history.
+ */
 const MAX_KEY_SCAN_WAIT_MS = 250;
 
 /** The results of one round of probes. */

@@ -30,7 +30,9 @@ export interface ClusterObservation {
   readonly alarms: readonly AlarmMember[];
   /** Present while the NOSPACE alarm is active. */
   readonly space?: SpaceObservation | undefined;
-  /** What fills the history. Present for an administrator, while a member cuts the history short. */
+  /**
+   * What fills the history. Present for an administrator, while a member cuts the history short.
+   */
   readonly history?: HistoryObservation | undefined;
   /** True if the keys show that kube-apiserver is the client. Only an administrator is told. */
   readonly isKubernetes?: boolean;

@@ -35,7 +35,8 @@ const LOCK_ATTEMPT_DECAY = 0.9;
 const MIN_SCAN_CACHE_MS = 5000;
 /**
  * For larger stores, the result of a key scan is cached for longer (a minute per million keys and
- * old values), so that open web consoles cannot keep the member busy. Totals per prefix are not cached.
+ * old values), so that open web consoles cannot keep the member busy. Totals per prefix are not
+ * cached.
  */
 const SCAN_CACHE_MS_PER_KEY = 0.06;
 const MAX_SCAN_CACHE_MS = 300_000;

@@ -10,9 +10,10 @@
 // responses.
 //
 // A delivery may take several calls to `deliver`. Between those calls, watchers may leave, but none
-// may join and no event may be offered. A compaction may also remove the previous value of a pending
-// event. If a client has requested it, the event is sent without prev_kv, as in etcd. After an
-// automatic compaction, the watcher is instead left to the catch-up, which cancels it if necessary.
+// may join and no event may be offered. A compaction may also remove the previous value of a
+// pending event. If a client has requested it, the event is sent without prev_kv, as in etcd. After
+// an automatic compaction, the watcher is instead left to the catch-up, which cancels it if
+// necessary.
 
 import type { Mvcc } from "../mvcc/mvcc.ts";
 import { EventBatch } from "./event-batch.ts";

@@ -11,9 +11,9 @@
 // when its stream exceeds its byte budget because the client is not reading.
 //
 // Each watcher receives every matching event exactly once and in revision order, or is canceled
-// because a compaction may have removed one or its prev_kv. The output queue of each stream is bounded, and events
-// for many watchers are delivered in several steps, so watchers never block the applying of Raft
-// entries.
+// because a compaction may have removed one or its prev_kv. The output queue of each stream is
+// bounded, and events for many watchers are delivered in several steps, so watchers never block the
+// applying of Raft entries.
 
 import { assert } from "../../base/assert.ts";
 import { STEP_US, type Steps } from "../../base/job.ts";
@@ -420,8 +420,9 @@ export class WatchableStore {
     const { stream, id } = watcher;
     stream.watchers.delete(id);
     this.#remove(watcher);
-    // Some clients restart at the revision that they are told. For a watcher that lacks the previous
-    // values at the compact revision, that must be the next one, or it would be canceled forever.
+    // Some clients restart at the revision that they are told. For a watcher that lacks the
+    // previous values at the compact revision, that must be the next one, or it would be canceled
+    // forever.
     stream.onCompacted(id, Math.max(this.#mvcc.compactRevision, watcher.nextRevision + 1));
   }
 

@@ -152,7 +152,9 @@ const bookmarkable: Check = ({ record, events, start, known }) => {
   return undefined;
 };
 
-/** As in etcd, a client's compaction can take an event's previous value. An automatic one cannot. */
+/**
+ * As in etcd, a client's compaction can take an event's previous value. An automatic one cannot.
+ */
 const prevKvCorrect: Check = ({ record, events, known }) => {
   for (const { revision, key, prevKv, responseIndex } of events) {
     const name = nameOf(revision, key);
