@@ -21,7 +21,7 @@ import { capture, type Load, median, runLoad } from "./harness/loads.ts";
 import { buildTools, put, range, type Tools, txn } from "./harness/scenarios.ts";
 import { type Binaries, type ServerKind, untilIdle, withBothServers } from "./harness/servers.ts";
 
-const BASELINE_COMMIT = "80721084";
+const BASELINE_COMMIT = "21b9b24c";
 
 /** Unmeasured runs of each workload, in which V8 optimizes its code. */
 const WARM_UP_RUNS = 2;
