@@ -126,7 +126,11 @@ const RELEASE_JOBS: readonly Job[] = [
     needs: { gcc: "gcc", busybox: "busybox-static" },
   },
   { name: "corruption", command: `${E2E} corruption 20` },
-  { name: "kubeadm-runbooks", command: `${E2E} kubeadm-runbooks` },
+  {
+    name: "kubeadm-runbooks",
+    command: `${E2E} kubeadm-runbooks && ${E2E} kubernetes-nospace`,
+    needs: { openssl: "openssl" },
+  },
 ];
 
 /** These measure something, or repeat another job under other conditions. No release needs them. */
