@@ -75,6 +75,7 @@ export interface Disk {
   /**
    * Returns the available bytes on the file system that contains `path`, which must exist. With
    * `usesRootReserve`, they include the blocks that are reserved for root if this process is root.
+   * The result is an estimate, because a write can also fail for a quota or for lack of metadata space.
    */
   freeBytes(path: string, usesRootReserve?: boolean): number;
   /** Like `freeBytes`, for the number of files that can be created. Infinity without a limit. */
@@ -134,6 +135,12 @@ export interface File {
    * @throws an I/O error, after which some of the blocks may be allocated
    */
   allocate(sizeBytes: number): void;
+  /**
+   * Allocates the blocks of a range without changing the file's size, even beyond its end, where
+   * they stay until the file is truncated. Returns false if the disk lacks the space, in which case
+   * some of them may be allocated. Does nothing if the file system cannot allocate in advance.
+   */
+  reserve(position: number, lengthBytes: number): boolean;
   /** Returns the disk space that the file takes, which excludes its holes. */
   allocatedBytes(): number;
   /**

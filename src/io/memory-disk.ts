@@ -168,6 +168,10 @@ class MemoryFile implements File {
     this.#contents.truncate(Math.max(sizeBytes, this.sizeBytes()));
   }
 
+  reserve(): boolean {
+    return true;
+  }
+
   allocatedBytes(): number {
     return this.sizeBytes();
   }

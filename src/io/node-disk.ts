@@ -31,6 +31,9 @@ const TRUNCATE_STEP_BYTES = 4 << 20;
 /** @fixed The unit in which stat(2) counts a file's blocks. */
 const BLOCK_BYTES = 512;
 
+/** @fixed The most blocks that ext4 reports as free, but withholds even from root. */
+const EXT4_INTERNAL_BLOCKS = 4096;
+
 /** Error codes for file descriptor exhaustion, per process and system-wide. */
 const OUT_OF_DESCRIPTORS: ReadonlySet<unknown> = new Set(["EMFILE", "ENFILE"]);
 
@@ -125,7 +128,8 @@ export class NodeDisk implements Disk {
     try {
       const { bavail, bfree, blocks, bsize } = fs.statfsSync(path);
       if (blocks === 0) return Number.POSITIVE_INFINITY;
-      return (usesRootReserve && process.geteuid?.() === 0 ? bfree : bavail) * bsize;
+      const isRoot = usesRootReserve && process.geteuid?.() === 0;
+      return Math.max(bavail, isRoot ? bfree - EXT4_INTERNAL_BLOCKS : 0) * bsize;
     } catch {
       // Some file systems do not report free space. A write will fail if there is none.
       return Number.POSITIVE_INFINITY;
@@ -345,6 +349,8 @@ let fallocate: LibcFunction | null | undefined;
 /** The errors after which etcd also falls back to a sparse file, and that of a seccomp filter. */
 const NO_FALLOCATE: ReadonlySet<string> = new Set(["ENOTSUP", "EINTR", "ENOSYS", "EPERM"]);
 
+const FALLOC_FL_KEEP_SIZE = 1;
+
 function findFallocate(): LibcFunction | null {
   if (!process.arch.endsWith("64")) return null;
   return libcFunction("int fallocate(int, int, int64_t, int64_t)") ?? null;
@@ -444,6 +450,14 @@ class NodeFile extends FileReader implements File {
         throw new FileError("fallocate", this.path, error);
       this.extend(sizeBytes);
     }
+  }
+
+  reserve(position: number, lengthBytes: number): boolean {
+    if (fallocate === undefined) fallocate = findFallocate();
+    if (fallocate === null) return true;
+    if (fallocate(this.#descriptor, FALLOC_FL_KEEP_SIZE, position, lengthBytes) === 0) return true;
+    // Any other error means that the call is not supported, or will also fail the next write.
+    return lastErrno() !== constants.errno.ENOSPC && lastErrno() !== constants.errno.EDQUOT;
   }
 
   protected extend(sizeBytes: number): void {

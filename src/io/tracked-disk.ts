@@ -223,6 +223,7 @@ function disable(file: File): void {
     syncBlocking: fail,
     truncate: fail,
     allocate: fail,
+    reserve: fail,
     allocatedBytes: fail,
     isAt: () => true,
     linkCount: fail,

@@ -42,7 +42,7 @@ import {
 } from "./overlay.ts";
 import { copyRecords, type RecordCopies } from "./record-copies.ts";
 import { newFoundRecord, type RecordUse } from "./revision-search.ts";
-import { Bucket, REVISION_BYTES } from "./schema.ts";
+import { Bucket } from "./schema.ts";
 import { openStoreSteps, removeUnfinishedCopies, type Store } from "./store.ts";
 import { type Verified, verifyJob } from "./verify.ts";
 
@@ -88,8 +88,6 @@ export class Backend {
   readonly #bulkJobEnded = new Condition();
   /** The total size of the record values written since the backend was opened. */
   writtenBytes = 0;
-  /** The size of the largest value written since a batch last began with a put. */
-  #largestValueBytes = 0;
   /** How many times `replaceWith` has replaced the database. */
   replacementCount = 0;
   readonly copier: BackgroundCopier;
@@ -136,11 +134,7 @@ export class Backend {
    */
   reserveRecord(main: number, sub: number, tombstone: boolean, valueBytes: number): number {
     this.writtenBytes += valueBytes;
-    const { records } = this.#queue.writableBatch();
-    if (!tombstone && (records.count === 0 || valueBytes > this.#largestValueBytes)) {
-      this.#largestValueBytes = valueBytes;
-    }
-    return records.reserve(main, sub, tombstone, valueBytes);
+    return this.#queue.writableBatch().records.reserve(main, sub, tombstone, valueBytes);
   }
 
   get recordBuffer(): Uint8Array {
@@ -409,15 +403,22 @@ export class Backend {
     return this.#queue.store.db.pinnedBytes;
   }
 
-  /** The size of the free pages that are too scattered to hold records like the latest ones. */
-  get scatteredBytes(): number {
-    return this.#queue.store.db.scatteredBytes(REVISION_BYTES + this.#largestValueBytes);
+  /** The disk space that is allocated after the last page. It makes a system call. */
+  get reserveBytes(): number {
+    // On a file system that compresses, the file takes less than its size.
+    return Math.max(0, this.#queue.store.file.allocatedBytes() - this.sizeBytes);
   }
 
-  /** `sizeBytes` plus the disk space that the file has in reserve. It makes a system call. */
-  get allocatedBytes(): number {
-    // On a file system that compresses, the file takes less than its size.
-    return Math.max(this.sizeBytes, this.#queue.store.file.allocatedBytes());
+  /** True if the disk lacked the space to refill the reserve in the last commit. */
+  get isRefillRefused(): boolean {
+    return this.#queue.store.isRefillRefused;
+  }
+
+  /** Schedules a commit if the reserve is incomplete, because only a commit refills it. */
+  refillReserve(): void {
+    const { store } = this.#queue;
+    if (this.#options.keepsReserve && !store.hasReserve(store.db.view.meta.pageCount))
+      this.scheduleCommit();
   }
 
   /** The size of the changes that are not in the file yet. */

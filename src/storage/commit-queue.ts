@@ -394,7 +394,8 @@ export class CommitQueue {
     this.#batches = [batch, this.#openBatch];
     const missingBuckets = this.#missingBuckets;
     const done = (error: Error | null) => this.#onCommitted(batch, error);
-    const options = { store: this.#store, clock: this.#clock, metrics: this.metrics, done };
+    const { clock, keepsReserve } = this.#options;
+    const options = { store: this.#store, clock, metrics: this.metrics, keepsReserve, done };
     this.#isCommitting = true;
     const { defragmentation } = this;
     const fill = (tx: Tx): Steps => fillFromBatch(tx, batch, missingBuckets, this.checksums);
@@ -546,6 +547,7 @@ interface CommitJobOptions {
   readonly store: Store;
   readonly clock: Clock;
   readonly metrics: BackendMetrics;
+  readonly keepsReserve?: boolean | undefined;
   readonly done: (error: Error | null) => void;
 }
 
@@ -686,8 +688,9 @@ export class CommitJob {
     const { store } = this.#options;
     const { file } = store;
     try {
-      // This call is synchronous, so it follows the writes, which show that the disk is not hung.
+      // These calls are synchronous, so they follow the writes, which show that the disk is not hung.
       store.growTo(this.tx.output.pageCount);
+      if (this.#options.keepsReserve) store.refillReserve(this.tx.output.pageCount);
     } catch (error) {
       this.#complete(error as Error);
       return;

@@ -25,6 +25,12 @@ import { verifySteps } from "./verify.ts";
  * @atLeast 512 A file whose size is not a multiple of 512 is taken for a backup with a checksum.
  */
 const GROWTH_BYTES = 16 << 20;
+/**
+ * The least disk space that `refillReserve` keeps allocated after the last page. It lets the member
+ * continue when another program fills the disk (server/admission/budgets.ts).
+ * @atLeast 262_144 Half of it must hold the pages of a commit, which tests do not shrink.
+ */
+export const RESERVE_BYTES: number = 16 << 20;
 const MIN_FILE_BYTES = 32 << 10;
 /**
  * Bytes truncated per step. This is bounded because the next commit waits for the truncation.
@@ -72,7 +78,11 @@ export class Store {
   readonly db: Db;
   /** The freelist scan, which `openStoreSteps` starts and `scanFreelistInBackground` may finish. */
   readonly freelistScan: Generator<Span, void>;
+  /** True if the disk lacked the space for the last `refillReserve`. */
+  isRefillRefused = false;
   #fileSizeBytes: number;
+  /** The file position at which the reserve ends, as far as this process has allocated it. */
+  #reserveEndBytes = 0;
   #pinCount = 0;
   #prefetchCount = 0;
   #isClosing = false;
@@ -153,22 +163,44 @@ export class Store {
     this.file.truncate(this.#fileSizeBytes);
   }
 
+  /** Reports whether the reserve is complete in a file of `pageCount` pages. */
+  hasReserve(pageCount: number): boolean {
+    return pageCount * this.db.pageSize + RESERVE_BYTES <= this.#reserveEndBytes;
+  }
+
+  /**
+   * Allocates up to twice the reserve if it is incomplete, so that few commits make system calls.
+   * It proceeds in steps, because some file systems grant either all of a request or nothing.
+   */
+  refillReserve(pageCount: number): void {
+    if (!this.hasReserve(pageCount)) {
+      const usedBytes = pageCount * this.db.pageSize;
+      const stepBytes = RESERVE_BYTES / 4;
+      let endBytes = Math.max(usedBytes, this.#reserveEndBytes);
+      while (endBytes < usedBytes + 2 * RESERVE_BYTES && this.file.reserve(endBytes, stepBytes))
+        endBytes += stepBytes;
+      this.#reserveEndBytes = endBytes;
+    }
+    this.isRefillRefused = !this.hasReserve(pageCount);
+  }
+
   /**
    * Truncates up to `TRUNCATE_STEP_BYTES` of unused space from the end of the file, then calls
    * `done`. Returns false and does not call `done` if there is little unused space or `isAllowed`
    * returns false. This method must not be called during a commit.
    *
-   * With `keepsReserve`, even a small file keeps `GROWTH_BYTES` of the blocks that it has. They let
-   * the member continue when another program fills the disk, as etcd's free pages do.
+   * With `keepsReserve`, even a small file keeps `RESERVE_BYTES` of the blocks that it has, because
+   * another program could take them before the reserve is refilled.
    */
   truncateStep(keepsReserve: boolean, isAllowed: () => boolean, done: () => void): boolean {
     const neededBytes = (this.db.neededPageCount + 1) * this.db.pageSize;
-    const lengthBytes = keepsReserve ? neededBytes + GROWTH_BYTES : fileLengthFor(neededBytes);
+    const lengthBytes = keepsReserve ? neededBytes + RESERVE_BYTES : fileLengthFor(neededBytes);
     const excessBytes = this.#fileSizeBytes - lengthBytes;
     // Keep up to one growth increment of unused space. Otherwise the file would have to grow again
     // soon after the truncation.
     if (excessBytes <= Math.min(lengthBytes, GROWTH_BYTES) || !isAllowed()) return false;
     this.#fileSizeBytes -= Math.min(excessBytes, TRUNCATE_STEP_BYTES);
+    this.#reserveEndBytes = Math.min(this.#reserveEndBytes, this.#fileSizeBytes);
     // Ignore errors, because they only leave the file longer than necessary.
     this.file.truncateGradually(this.#fileSizeBytes, () => done());
     return true;

@@ -47,6 +47,7 @@ class Fixture {
       },
     };
     const maintenance = new AutoMaintenance({
+      measure() {},
       budget: { tryExtend: () => false },
       eventLog: { record() {} },
       clock: new SimClock(schedule),

@@ -120,6 +120,7 @@ export async function runForceNewCluster(cluster: TestCluster, at: number): Prom
     walDir: undefined,
     backendBatchIntervalMs: 100,
     bootstrapDefragThresholdBytes: 0,
+    autoMaintenance: "off" as const,
     backendBatchLimit: 10_000,
   };
   await runToEnd(cluster, at, forceNewCluster({ clock, disk, log: silentLogger, options }));

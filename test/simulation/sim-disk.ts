@@ -271,6 +271,13 @@ export class SimDisk implements Disk {
     return Math.max(0, this.capacityBytes - sizeOf(this.#root));
   }
 
+  /** Lets another program take all but `leftBytes`. Restoring `capacityBytes` ends that. */
+  fill(leftBytes = 0): void {
+    const { capacityBytes } = this;
+    this.capacityBytes = 1e12;
+    this.capacityBytes = Math.min(capacityBytes, 1e12 - this.freeBytes() + leftBytes);
+  }
+
   /** Returns an error if the disk lacks the space to allocate a file's blocks up to `endBytes`. */
   spaceError(node: SimFileNode, endBytes: number, path: string): Error | null {
     const neededBytes = endBytes - node.allocatedBytes;
@@ -560,6 +567,17 @@ export class SimFile implements File {
     if (spaceError !== null) throw spaceError;
     this.truncate(Math.max(sizeBytes, this.sizeBytes()));
     node.allocatedBytes = Math.max(node.allocatedBytes, sizeBytes);
+  }
+
+  reserve(position: number, lengthBytes: number): boolean {
+    const node = this.#writable();
+    const neededBytes = Math.max(0, position + lengthBytes - node.allocatedBytes);
+    const freeBytes = this.#disk.freeBytes();
+    // As on ext4, a call that fails keeps the blocks that it got. A disk without a capacity would
+    // give its `availableBytes` again and again.
+    const isKept = neededBytes <= freeBytes || Number.isFinite(this.#disk.capacityBytes);
+    if (isKept) node.allocatedBytes += Math.min(neededBytes, freeBytes);
+    return neededBytes <= freeBytes;
   }
 
   allocatedBytes(): number {

@@ -37,17 +37,18 @@ export class SimFileNode {
 
   constructor(content: SimBytes = new SimBytes(), allocatedBytes: number = content.sizeBytes) {
     this.visible = content;
-    this.allocatedBytes = Math.min(allocatedBytes, content.sizeBytes);
+    this.allocatedBytes = allocatedBytes;
     this.#durable = content.clone();
   }
 
   apply(change: Change): void {
-    applyTo(this.visible, change);
     const { position, bytes } = change;
-    this.allocatedBytes =
-      bytes === undefined
-        ? Math.min(this.allocatedBytes, position)
-        : Math.max(this.allocatedBytes, position + bytes.length);
+    if (bytes !== undefined)
+      this.allocatedBytes = Math.max(this.allocatedBytes, position + bytes.length);
+    // Extending the file keeps the blocks that are reserved beyond its end.
+    else if (position <= this.visible.sizeBytes)
+      this.allocatedBytes = Math.min(this.allocatedBytes, position);
+    applyTo(this.visible, change);
     this.#atRisk.push(change);
   }
 

@@ -122,8 +122,12 @@ function compactionMetrics({ compactor, flowControl, writeQueue, backend }: Memb
         "Total key revisions deleted by compaction.",
         m.keys,
       ],
+      quorate_apply_pause_seconds_total: [
+        "Total time for which this follower has paused applying entries, so that its compaction could catch up.",
+        m.applyPauseSeconds,
+      ],
       quorate_write_delay_seconds_total: [
-        "Total time that writes have waited for flow control, the bulk window or space in the backend quota.",
+        "Total time that writes have waited for flow control, the bulk window, a compaction, memory or disk space.",
         writeQueue.waitedSeconds,
       ],
     }),

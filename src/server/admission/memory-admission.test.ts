@@ -238,11 +238,3 @@ test("startup warns when the key index is projected to exceed the memory limit",
   forecast.update(0.8);
   assert.equal(log.lines.length, 1);
 });
-
-test("the number of empty leases is limited by both the memory limit and the heap limit", () => {
-  const fixture = new Fixture();
-  fixture.measure({ limitBytes: GIB / 4 });
-  assert.equal(fixture.admission.maxEmptyLeases, 29_491);
-  fixture.measure({ limitBytes: 64 * GIB, heapLimitBytes: 4 * GIB });
-  assert.equal(fixture.admission.maxEmptyLeases, 629_145);
-});

@@ -26,7 +26,6 @@ import { humanSize } from "../../base/human-size.ts";
 import { latin1 } from "../../base/latin1.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
-import { NODE_BYTES } from "../../state/mvcc/key-history.ts";
 import { decodeRangeEnd, type Mvcc } from "../../state/mvcc/mvcc.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { DeleteView, PutView, viewDelete, viewPut } from "../../wire/kv-requests.ts";
@@ -47,7 +46,7 @@ const HYSTERESIS = 0.05;
 const RESERVED_BYTES: number = 64 << 20;
 /**
  * History's share of the memory that is left for it. The rest is for the work of compaction, and
- * for new keys, which cannot reuse the memory of compacted revisions.
+ * for the keys that are created meanwhile.
  */
 const HISTORY_SHARE = 0.5;
 /**
@@ -55,10 +54,6 @@ const HISTORY_SHARE = 0.5;
  * than `HYSTERESIS`, so giving it up would not end the rejections.
  */
 const MIN_HISTORY_RATIO = 0.025;
-/** The fraction of memory that leases without keys may use before lease grants are limited. */
-const EMPTY_LEASE_MEMORY_RATIO = 0.15;
-/** Heap held by a lease without keys, including its expiry timer on the leader. */
-export const EMPTY_LEASE_BYTES = 1024;
 /** How fast memory fills when clients create keys at peak throughput. */
 const PEAK_GROWTH_BYTES_PER_MS = 20_000;
 /**
@@ -151,11 +146,6 @@ export class MemoryAdmission {
   isExhausted = false;
   /** The budget for `Mvcc.historyMemoryBytes`. */
   maxHistoryBytes: number = Number.POSITIVE_INFINITY;
-  /**
-   * Once this many leases have no keys, each client may grant only a few more empty leases
-   * (empty-lease-limit.ts).
-   */
-  maxEmptyLeases: number = Number.POSITIVE_INFINITY;
   /** The memory of history at which all puts are rejected while memory is exhausted. */
   #rejectAtHistoryBytes = 0;
   readonly #deps: MemoryAdmissionDeps;
@@ -283,13 +273,10 @@ export class MemoryAdmission {
     const otherBytes = usage.usedBytes - indexBytes;
     this.#otherBytes = isReliable ? otherBytes : Math.min(this.#otherBytes, otherBytes);
     this.#usableBytes = usableBytesOf(usage.limitBytes);
-    // History reuses the nodes that compaction has freed.
-    const liveBytes = indexBytes - NODE_BYTES * index.history.nodeCount - index.deletedKeyBytes;
+    const liveBytes = indexBytes - index.history.nodeMemoryBytes - index.deletedKeyBytes;
     const leftBytes = WARNING_WATERMARK * this.#usableBytes - this.#otherBytes - liveBytes;
     const minBytes = MIN_HISTORY_RATIO * usage.limitBytes;
     this.maxHistoryBytes = Math.max(minBytes, this.isExhausted ? 0 : HISTORY_SHARE * leftBytes);
-    const leaseBytes = EMPTY_LEASE_MEMORY_RATIO * Math.min(this.#usableBytes, usage.heapLimitBytes);
-    this.maxEmptyLeases = Math.floor(leaseBytes / EMPTY_LEASE_BYTES);
   }
 
   #updateState(usage: MemoryUsage, isReliable: boolean): void {

@@ -11,7 +11,6 @@ import type { WatchScheduler } from "../watch-scheduler.ts";
 import { Admission, type Availability, maxUncommittedBytes } from "./admission.ts";
 import { BulkWindow } from "./bulk-window.ts";
 import { ControlKeys } from "./control-keys.ts";
-import { EmptyLeaseLimit } from "./empty-lease-limit.ts";
 import { FlowControl } from "./flow-control.ts";
 import type { InternalWriter } from "./internal-write.ts";
 import { MemoryAdmission, type ProcessMemory } from "./memory-admission.ts";
@@ -106,7 +105,6 @@ export function createAdmission(
     spaceAlarm,
     writeQueue,
     controlKeys: new ControlKeys(state),
-    emptyLeases: new EmptyLeaseLimit({ auth, memory, leases: state.leases }),
     memory,
     budget,
   });

@@ -1,18 +1,20 @@
-// Holds the writes that must not be proposed yet, for one of four reasons:
+// Holds the writes that must not be proposed yet. docs/internals/admission.md has the whole table.
 //
-//   shortage       Memory or the disks cannot take the write now (`SpaceBudget.shortageFor`). It
-//                  waits for a compaction, and fails if the shortage lasts.
-//   no space       History has outgrown its budget (space-budget.ts), because compaction is behind.
-//                  The delay grows with the excess, up to `MAX_SPACE_WAIT_MS` at twice the budget.
-//   flow control   A member is falling behind (flow-control.ts), so writes beyond a minimum rate
-//                  are delayed. This never fails a write. It is proposed after `MAX_FLOW_WAIT_MS`
-//                  at the latest, or immediately if the queue is full.
-//   bulk window    A large write would delay small ones or watch delivery (bulk-window.ts). The
-//                  same limits apply as for flow control.
+// Only a shortage can fail a write: memory or the disks cannot take it (`SpaceBudget.shortageFor`).
+// It waits in a lane of its own, so that the writes that do fit can pass it.
 //
-// Small and bulk writes have separate lanes, each in arrival order and with its own token bucket,
-// so that the update of a node's lease does not wait behind large objects. Requests that add no
-// data, such as deletes and compactions, never wait.
+// The other three reasons delay a write, and then let it go:
+//
+//   history        History has outgrown its budget (budgets.ts), because compaction is behind. The
+//                  delay grows with the excess, up to `MAX_SPACE_WAIT_MS` at twice the budget.
+//   flow control   A member is falling behind (flow-control.ts). Up to `MAX_FLOW_WAIT_MS`.
+//   bulk window    A large write would delay small ones or watch delivery (bulk-window.ts). Up to
+//                  `MAX_FLOW_WAIT_MS`.
+//
+// Small and bulk writes have separate lanes, each in arrival order, so that the update of a node's
+// lease does not wait behind large objects. Each lane has a token bucket for a minimum rate, which
+// is exempt from the first two delays, because light writers have not caused the backlog. Requests
+// that add no data, such as deletes and compactions, never wait.
 //
 // A write whose call has been canceled or has timed out is dropped. Its client may have sent
 // another request since, which has overtaken it. With etcd, an abandoned put cannot undo a later
@@ -86,6 +88,7 @@ export class WriteQueue {
   /** `#drain` is running whenever a lane is not empty. */
   readonly #small = new Lane();
   readonly #bulk = new Lane();
+  readonly #short = new Lane();
   #sizeBytes = 0;
   #isDraining = false;
 
@@ -103,7 +106,7 @@ export class WriteQueue {
   }
 
   get isWaitingForSpace(): boolean {
-    return this.#length > 0 && this.#spaceDelayMs > 0;
+    return this.#short.writes.length > 0 || (this.#length > 0 && this.#spaceDelayMs > 0);
   }
 
   /** Reports whether the request has to go through `add`. Call it once for each request. */
@@ -120,22 +123,23 @@ export class WriteQueue {
     const isFirst = lane.writes.length === 0;
     if (fits && isFirst && flowControl.slowdown === 0 && this.#isOpen(lane)) return false;
     if (requestCostBytes(field, bytes, start, end) === 0) return false;
-    if (!fits) return true;
-    if (this.isFull || this.#sizeBytes + entryBytes > maxDelayedBytes) return false;
+    // Only the delay for history is worth the risk that a full queue rejects the write.
+    if (fits && (this.isFull || this.#sizeBytes + entryBytes > maxDelayedBytes)) return false;
     return !isFirst || !this.#tryPass(lane, entryBytes, /* waitedMs */ 0);
   }
 
-  add(write: Omit<WaitingWrite, "arrivedAtMs">): void {
+  add(write: Omit<WaitingWrite, "arrivedAtMs">, isShort: boolean): void {
     const { clock, tasks } = this.#deps;
     assert(!this.isFull, "a write was added to the full write queue", this.#length);
     assert(!tasks.isCanceled, "a write was added to the write queue of a stopped member");
-    this.#laneOf(write.entryBytes).writes.push({ ...write, arrivedAtMs: clock.monotonicMs() });
+    const lane = isShort ? this.#short : this.#laneOf(write.entryBytes);
+    lane.writes.push({ ...write, arrivedAtMs: clock.monotonicMs() });
     this.#sizeBytes += write.entryBytes;
     if (!this.#isDraining) tasks.spawn("waiting writes", this.#drain());
   }
 
   get #length(): number {
-    return this.#small.writes.length + this.#bulk.writes.length;
+    return this.#small.writes.length + this.#bulk.writes.length + this.#short.writes.length;
   }
 
   #laneOf(entryBytes: number): Lane {
@@ -143,19 +147,20 @@ export class WriteQueue {
   }
 
   #isOpen(lane: Lane): boolean {
-    return lane === this.#small || this.#deps.bulkWindow.isOpen();
+    return lane !== this.#bulk || this.#deps.bulkWindow.isOpen();
   }
 
   /**
-   * Reports whether the bulk window and flow control let a lane's first write pass. Like ZFS's
+   * Reports whether the three delays let a lane's first write pass. Like ZFS's
    * write throttle, flow control sets a delay instead of a rate, because a delay needs no estimate
    * of what the clients want or the hardware can do. The curve is cubic, because throttling a few
    * clients takes a delay of milliseconds, and throttling a thousand takes most of a second.
    */
   #tryPass(lane: Lane, entryBytes: number, waitedMs: number): boolean {
     const { clock, flowControl } = this.#deps;
-    if (!this.#isOpen(lane)) return false;
-    if (waitedMs >= MAX_FLOW_WAIT_MS * flowControl.slowdown ** 3) return true;
+    if (!this.#isOpen(lane) && waitedMs < MAX_FLOW_WAIT_MS) return false;
+    const flowDelayMs = MAX_FLOW_WAIT_MS * flowControl.slowdown ** 3;
+    if (waitedMs >= Math.max(flowDelayMs, this.#spaceDelayMs)) return true;
     return lane.tryTake(entryBytes, flowControl.minBytesPerMs, clock.monotonicMs());
   }
 
@@ -165,7 +170,7 @@ export class WriteQueue {
   }
 
   *#drain(): Task {
-    const lanes = [this.#small, this.#bulk];
+    const lanes = [this.#short, this.#small, this.#bulk];
     this.#isDraining = true;
     try {
       while (this.#length > 0) {
@@ -181,7 +186,7 @@ export class WriteQueue {
     }
   }
 
-  /** Proposes a lane's first write. Returns false if it keeps waiting or there is none. */
+  /** Removes a lane's first write. Returns false if it keeps waiting there, or there is none. */
   #releaseFirst(lane: Lane): boolean {
     const { clock, proposals, budget } = this.#deps;
     const first = lane.writes[0];
@@ -195,12 +200,12 @@ export class WriteQueue {
     const { field, request, entryBytes, waiter, authInfo, call, arrivedAtMs } = first;
     const shortage = budget.shortageFor(field, request, 0, request.length, entryBytes);
     if (shortage !== undefined) {
-      if (waitedMs < shortage.maxWaitMs) return false;
-      this.#takeFirst(lane).waiter.fail(shortage.error);
+      if (waitedMs >= shortage.maxWaitMs) this.#takeFirst(lane).waiter.fail(shortage.error);
+      else if (lane !== this.#short) this.#short.writes.push(lane.writes.shift()!);
+      else return false;
       return true;
     }
-    if (waitedMs < this.#spaceDelayMs) return false;
-    if (!this.#tryPass(lane, entryBytes, waitedMs) && waitedMs < MAX_FLOW_WAIT_MS) return false;
+    if (!this.#tryPass(lane, entryBytes, waitedMs)) return false;
     this.waitedSeconds.add(waitedMs / 1000);
     this.#takeFirst(lane);
     proposals.propose(field, request, 0, request.length, waiter, authInfo, call, arrivedAtMs);

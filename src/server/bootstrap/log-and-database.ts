@@ -191,6 +191,7 @@ function isForeign({ members }: State, id: bigint): boolean {
 const FREELIST_SCAN_WAIT_MS = 5000;
 
 export type BackendOptionName =
+  | "autoMaintenance"
   | "bootstrapDefragThresholdBytes"
   | "backendBatchIntervalMs"
   | "backendSmallBatchIntervalMs"
@@ -223,6 +224,7 @@ export function openBackendSteps(deps: {
     smallBatchIntervalMs: options.backendSmallBatchIntervalMs,
     batchLimit: options.backendBatchLimit,
     overloadBytes: scaleToMemory(options, OVERLOAD_BYTES),
+    keepsReserve: options.autoMaintenance === "on",
     backgroundScanMinBytes: MAX_STARTUP_READ_BYTES,
     // If a threshold for defragmenting at startup is set, wait for the whole scan, because the
     // decision depends on the number of free pages.

@@ -3,11 +3,14 @@
 // @slow
 
 import assert from "node:assert/strict";
-import { test } from "node:test";
+import { type TestContext, test } from "node:test";
 import { autoMaintenanceOptions } from "../../../test/simulation/member-options.ts";
 import { addStandby } from "../../../test/simulation/restoring.ts";
+import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { TestCluster } from "../../../test/simulation/test-cluster.ts";
+import { setLimits } from "../../../test/support/limits.ts";
 import { PeerError } from "../../io/peer-error.ts";
+import { RESERVE_BYTES } from "../../storage/store.ts";
 import { encodePutRequest } from "../../wire/generated/messages/rpc-kv.ts";
 import { encodeCompactionRequest } from "../../wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../../wire/generated/services.ts";
@@ -105,8 +108,15 @@ function timedPut(cluster: TestCluster, at: number): [string | undefined, number
   return [call.error?.message, cluster.world.nowMs - nowMs];
 }
 
-test("full disks delay and reject writes only if no quorum has space, and raise no alarm", () => {
-  const cluster = start(3);
+/** Lets a test use up the database's reserve with few writes. */
+function useSmallReserve(context: TestContext): void {
+  setLimits({ values: { "store.ts:RESERVE_BYTES": 1 << 20, "store.ts:GROWTH_BYTES": 1 << 18 } });
+  context.after(() => setLimits());
+}
+
+test("full disks delay and reject writes only if no quorum has space, and raise no alarm", (context) => {
+  useSmallReserve(context);
+  const cluster = start(3, { quotaBackendBytes: 100 * QUOTA_BYTES });
   const setFreeBytes = (at: number, bytes: number): void => {
     cluster.diskOf(at).availableBytes = bytes;
     cluster.world.runFor(21_000);
@@ -118,8 +128,6 @@ test("full disks delay and reject writes only if no quorum has space, and raise 
     }
     return cluster.failures.splice(0)[0];
   };
-  // The file is larger than the quota, although live data is not.
-  write(cluster, 0.6, Infinity, 2100);
   write(cluster, 0.1);
   setFreeBytes(3, 0);
   for (const at of [1, 3]) {
@@ -137,7 +145,8 @@ test("full disks delay and reject writes only if no quorum has space, and raise 
 });
 
 for (const valueBytes of [3000, 5000, 8000, 30_000]) {
-  test(`on a full disk, puts of ${valueBytes} bytes are rejected once no free run fits them`, () => {
+  test(`on a full disk, puts of ${valueBytes} bytes are rejected once no free run fits them`, (context) => {
+    useSmallReserve(context);
     const cluster = start(1, { quotaBackendBytes: 100 * QUOTA_BYTES });
     const member = cluster.member(1);
     // Each of these values takes one page, so the compaction frees every other page.
@@ -147,9 +156,7 @@ for (const valueBytes of [3000, 5000, 8000, 30_000]) {
     const compaction = encodeCompactionRequest({ revision: member.mvcc.currentRevision });
     cluster.api(1).call(Paths.KV.Compact, compaction);
     cluster.world.runFor(1000);
-    const disk = cluster.diskOf(1);
-    disk.capacityBytes = 1e12;
-    disk.capacityBytes += 300_000 - disk.freeBytes();
+    cluster.diskOf(1).fill(300_000);
     cluster.world.runFor(11_000);
     let count = 0;
     for (; cluster.failures.length === 0; count++) {
@@ -162,28 +169,140 @@ for (const valueBytes of [3000, 5000, 8000, 30_000]) {
   });
 }
 
-test("automatic shrinking keeps disk space in reserve, and a client's defrag does not", () => {
+test("a full disk is noticed although the file system reports free space", (context) => {
+  useSmallReserve(context);
+  const cluster = start(1, { quotaBackendBytes: 100 * QUOTA_BYTES });
+  const disk = cluster.diskOf(1);
+  write(cluster, 0.1);
+  disk.fill();
+  // As with a user's quota. Only the member passes a path.
+  const freeBytes = disk.freeBytes.bind(disk);
+  disk.freeBytes = (path?: string) => (path === undefined ? freeBytes() : 1e10);
+  write(cluster, 3);
+  assert.deepEqual(cluster.failures, []);
+  for (let at = 0; cluster.failures.length === 0; at++) {
+    cluster.put(cluster.member(1), `/new/${at}`, "v".repeat(10_000));
+    cluster.world.runFor(20);
+  }
+  cluster.world.runFor(5000);
+  assert.deepEqual([...new Set(cluster.failures.splice(0))], [diskFull.message]);
+  disk.capacityBytes = Infinity;
+  cluster.world.runFor(11_000);
+  assert.equal(timedPut(cluster, 1)[0], undefined);
+});
+
+test("on a full disk, a put that is too large does not hold up small ones", (context) => {
+  useSmallReserve(context);
+  const cluster = start(1, { quotaBackendBytes: 100 * QUOTA_BYTES });
+  cluster.put(cluster.member(1), "large", "v".repeat(200_000));
+  cluster.world.runFor(1000);
+  cluster.diskOf(1).fill();
+  cluster.world.runFor(11_000);
+  const request = encodePutRequest({ key: Buffer.from("large"), value: new Uint8Array(1_200_000) });
+  const large = cluster.api(1).call(Paths.KV.Put, request);
+  for (let second = 0; second < 5; second++) {
+    const [error, tookMs] = timedPut(cluster, 1);
+    assert.ok(error === undefined && tookMs < 100, `${error} after ${tookMs} ms`);
+    cluster.world.runFor(1000);
+  }
+  assert.equal(large.error, diskFull);
+});
+
+test("a burst that exceeds a sufficient disk waits instead of being rejected", (context) => {
+  useSmallReserve(context);
+  const cluster = start(1, { walSegmentBytes: 250_000, snapshotCount: 50 });
+  cluster.diskOf(1).fill(8 * QUOTA_BYTES);
+  cluster.world.runFor(11_000);
+  const request = encodePutRequest({ key: Buffer.from("hot"), value: new Uint8Array(10_000) });
+  const calls = Array.from({ length: 600 }, () => cluster.api(1).call(Paths.KV.Put, request));
+  assert.ok(cluster.until(() => calls.every(({ isDone }) => isDone)));
+  assert.deepEqual([...new Set(calls.map(({ error }) => error?.message))], [undefined]);
+});
+
+test("a follower cuts a retention short only when its own disk is about to run out", (context) => {
+  useSmallReserve(context);
+  const autoCompaction = { mode: "periodic", periodMs: 60 * MINUTE_MS } as const;
+  const options = { autoCompaction, quotaBackendBytes: 100 * QUOTA_BYTES, walSegmentBytes: 4e6 };
+  const cluster = start(3, options);
+  const { mvcc } = cluster.member(1);
+  write(cluster, 12);
+  cluster.diskOf(3).fill(18 * QUOTA_BYTES);
+  cluster.world.runFor(MINUTE_MS);
+  assert.equal(mvcc.compactRevision, -1);
+  while (mvcc.compactRevision < 0) write(cluster, 0.01);
+  assert.deepEqual([cluster.failures, cluster.running.length], [[], 3]);
+});
+
+for (const [liveRatio, valueBytes] of [
+  [0.19, 10_000],
+  [0.45, 1000],
+  [0.45, 10_000],
+] as const) {
+  test(`etcd's quota alert stays silent under a runaway writer (${liveRatio} live, ${valueBytes} bytes)`, () => {
+    const quotaBytes = 4 * QUOTA_BYTES;
+    const cluster = start(1, { quotaBackendBytes: quotaBytes });
+    const member = cluster.member(1);
+    const keyCount = Math.floor((liveRatio * quotaBytes) / valueBytes);
+    const random = new SimRandom(1);
+    const value = "v".repeat(valueBytes);
+    for (let at = 0; at < keyCount; at++) cluster.put(member, `/k/${at}`, value);
+    let silentAtMs = cluster.world.nowMs;
+    for (let bytes = 0; bytes < 6 * quotaBytes; bytes += valueBytes) {
+      cluster.put(member, `/k/${random.below(keyCount)}`, value);
+      cluster.world.runFor(valueBytes / 25);
+      if (member.backend.sizeBytes <= 0.95 * quotaBytes) silentAtMs = cluster.world.nowMs;
+      // The alert fires after ten minutes.
+      assert.ok(cluster.world.nowMs - silentAtMs < MINUTE_MS, `${member.backend.sizeBytes} bytes`);
+    }
+    assert.deepEqual(cluster.failures, []);
+  });
+}
+
+test("small writes do not wait for history that is over its budget, but a flood does", () => {
+  const cluster = start(1);
+  const member = cluster.member(1);
+  write(cluster, 0.3);
+  // The history takes twice its budget, and its compaction makes no progress.
+  member.state.compaction.step = () => "blocked";
+  member.memory.maxHistoryBytes = member.mvcc.historyMemoryBytes / 2;
+  const put = (bytes: number) => {
+    const request = encodePutRequest({ key: Buffer.from("hot"), value: new Uint8Array(bytes) });
+    return cluster.api(1).call(Paths.KV.Put, request);
+  };
+  for (let at = 0; at < 50; at++) {
+    const call = put(300);
+    cluster.world.runFor(100);
+    assert.ok(call.response !== undefined);
+  }
+  const flood = Array.from({ length: 500 }, () => put(1000));
+  cluster.world.runFor(200);
+  assert.ok(flood.filter(({ isDone }) => isDone).length < 300, "the flood was not delayed");
+});
+
+test("automatic shrinking keeps disk space in reserve, and a client's defrag releases it briefly", () => {
   const cluster = start(1);
   const { backend, defragmenter } = cluster.member(1);
   write(cluster, 0.7);
   cluster.world.runFor(12 * MINUTE_MS);
-  assert.ok(backend.sizeBytes < 100_000 && backend.allocatedBytes > 0.7 * QUOTA_BYTES);
+  assert.ok(backend.sizeBytes < 100_000 && backend.reserveBytes >= RESERVE_BYTES);
   defragmenter.request(assert.ifError);
-  assert.ok(cluster.until(() => backend.allocatedBytes < 200_000));
+  assert.ok(cluster.until(() => backend.reserveBytes < 200_000));
+  cluster.world.runFor(11_000);
+  assert.ok(backend.reserveBytes >= RESERVE_BYTES);
 });
 
 test("status shows how far back history goes, with a notice while that is too short", async () => {
   const cluster = start(1);
-  write(cluster, 0.8, Infinity);
+  write(cluster, 0.6, Infinity);
   cluster.world.runFor(6 * MINUTE_MS);
-  // About 150 kB of history fit, which is 15 s of these writes.
+  // About 200 kB of history fit, which is 20 s of these writes.
   for (let second = 0; second < 60; second++) {
     write(cluster, 0.01);
     cluster.world.runFor(1000);
   }
   const { out } = await cluster.status.run();
-  assert.match(out, /^live data +m1 +8\d\d kB \/ 1.0 MB/m);
-  assert.match(out, /^History: +goes back about 1\ds$/m);
+  assert.match(out, /^live data +m1 +6\d\d kB \/ 1.0 MB/m);
+  assert.match(out, /^History: +goes back about [12]\ds$/m);
   assert.match(out, /^NOTICE +less history is kept than the usual five minutes$/m);
   cluster.world.runFor(6 * MINUTE_MS);
   assert.doesNotMatch((await cluster.status.run()).out, /NOTICE/);

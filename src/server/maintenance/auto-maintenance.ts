@@ -60,15 +60,6 @@ import { Retention } from "./retention.ts";
 const MAX_EVENTS = 200;
 /** Minimum time before an action that was not executed is logged again. */
 const LOG_REPEAT_MS = 3600_000;
-/** The timeout for querying peers, and the bounds of the exponential backoff after a failure. */
-const ROUTINE_TIMING = { peerTimeoutMs: 2000, minRetryMs: 30_000, maxRetryMs: 3600_000 };
-/** The same for the rules that writes may be waiting for. */
-const URGENT_TIMING = { peerTimeoutMs: 100, minRetryMs: 200, maxRetryMs: 2000 };
-/**
- * A repack backs off unless it reduces the pages in use to this fraction. The same reduction ends
- * the backoff of a shrink.
- */
-const PROGRESS_RATIO = 0.9;
 
 interface MaintenanceEvent {
   readonly unixMs: number;
@@ -98,6 +89,8 @@ interface AutoMaintenanceDeps {
   /** etcd's retention flags; undefined if they are not set. */
   readonly autoCompaction: AutoCompaction | undefined;
   readonly isLeader: () => boolean;
+  /** Measures the disk for the next `policyInputs`. */
+  readonly measure: () => void;
   readonly policyInputs: () => PolicyInputs;
 }
 
@@ -197,9 +190,8 @@ export class AutoMaintenance {
   }
 
   *#enforce(rule: Rule): Task {
-    const { clock, backend } = this.#deps;
-    const isUrgent = rule.name === "evict" || rule.name === "disarm";
-    const { minRetryMs, maxRetryMs } = isUrgent ? URGENT_TIMING : ROUTINE_TIMING;
+    const { clock, measure, policyInputs } = this.#deps;
+    const { minRetryMs, maxRetryMs } = rule.timing;
     const evaluate = () => this.#evaluate(rule);
     const work = {
       name: `auto-maintenance (${rule.action})`,
@@ -207,32 +199,26 @@ export class AutoMaintenance {
       minRetryMs,
       maxRetryMs,
     };
-    // A repack reads the whole file, which a member that has just started cannot afford.
-    if (rule.name === "repack") yield* sleep(clock, minRetryMs);
+    if (rule.startDelayMs !== undefined) yield* sleep(clock, rule.startDelayMs);
     let retryMs = minRetryMs;
     const logged = { atMs: Number.NEGATIVE_INFINITY };
     for (;;) {
       yield* this.#changed.until(() => evaluate() !== undefined);
       // `check` is called from the apply loop.
       yield* nextIteration(clock);
-      const progressBytes = PROGRESS_RATIO * backend.sizeInUseBytes;
+      // A measurement from the middle of the previous action would call for another one.
+      measure();
+      const before = policyInputs();
       const result = yield* supervise(this.#deps, work, () => this.#runIfDue(rule, logged));
       if (result === undefined) continue;
-      // A file cannot always shrink, for example while a snapshot pins its last pages.
-      const isStuck = rule.action === "defragment" && evaluate() !== undefined;
-      const wasFutile = rule.name === "repack" && backend.sizeInUseBytes > progressBytes;
-      if (result === "done" && !isStuck && !wasFutile) {
+      const after = policyInputs();
+      if (result === "done" && !rule.wasFutile?.(before, after)) {
         retryMs = minRetryMs;
-        // Under steady writes, these rules would otherwise run again at once, for little gain.
-        if (rule.name === "expire" || rule.name === "repack")
-          yield* sleep(clock, HISTORY_WINDOW_MS);
+        if (rule.restMs !== undefined) yield* sleep(clock, rule.restMs);
       } else {
-        // The backoff does not apply to pages that are freed meanwhile, which the WAL may need.
-        const retryBelowBytes =
-          rule.name === "shrink" ? PROGRESS_RATIO * backend.sizeInUseBytes : 0;
         yield* race([
           sleep(clock, retryMs),
-          this.#changed.until(() => backend.sizeInUseBytes < retryBelowBytes),
+          this.#changed.until(() => rule.endsBackoff?.(after, policyInputs()) === true),
         ]);
         if (result !== "skipped") retryMs = Math.min(2 * retryMs, maxRetryMs);
       }
@@ -280,11 +266,11 @@ export class AutoMaintenance {
   }
 
   /** Returns "skipped" if another member or a client objects to the action, or has done it. */
-  *#perform({ name }: Rule): Task<"done" | "skipped"> {
+  *#perform({ name, timing }: Rule): Task<"done" | "skipped"> {
     const { clock, state, budget, defragmenter, spaceAlarm, policyInputs } = this.#deps;
     switch (name) {
       case "expire": {
-        const needs = yield* this.#queryNeeds(ROUTINE_TIMING.peerTimeoutMs);
+        const needs = yield* this.#queryNeeds(timing.peerTimeoutMs);
         return needs.isComplete ? yield* this.#compact(needs.revision) : "skipped";
       }
       case "evict": {
@@ -292,7 +278,7 @@ export class AutoMaintenance {
         const steps = findHistoryCut(state.mvcc, bytesToEvict(policyInputs()));
         const label = { operation: "history measurement", peer: null };
         const cut = yield* runJob(clock.jobs.internal, steps, label);
-        const needs = yield* this.#queryNeeds(URGENT_TIMING.peerTimeoutMs);
+        const needs = yield* this.#queryNeeds(timing.peerTimeoutMs);
         if (cut === undefined || state.mvcc.compactRevision !== compactRevision) return "skipped";
         // A single revision can make up most of the history.
         const isTooDeep = cut.freedBytes > state.mvcc.spaceUsage.historyBytes / 2;
@@ -305,9 +291,7 @@ export class AutoMaintenance {
         yield* defragmenter.run(name);
         return "done";
       case "disarm":
-        return (yield* spaceAlarm.disarmObsolete(ROUTINE_TIMING.peerTimeoutMs))
-          ? "done"
-          : "skipped";
+        return (yield* spaceAlarm.disarmObsolete(timing.peerTimeoutMs)) ? "done" : "skipped";
     }
   }
 

@@ -7,8 +7,9 @@
 // what is left to delete. Garbage alone is not debt: a compaction of any size that deletes faster
 // than clients write has none. Flow control (admission/flow-control.ts) slows down writes when the
 // debt exceeds the allowance. That does not help a follower which is catching up, because its
-// writes have been committed already, so applying them pauses at a multiple of the allowance. It
+// writes have been committed already, so it pauses applying them at a multiple of the allowance. It
 // also pauses if history outgrows its memory budget meanwhile, which long keys can do much earlier.
+// A leader never pauses, because all clients would wait for it. It delays new writes instead.
 //
 // Slowing down writes would not help a compaction that waits for readers of the old revisions, so
 // that wait adds no debt, and a long one cuts earlier debt to the allowance. Instead, the reads are
@@ -20,6 +21,7 @@ import type { Logger } from "../../base/log.ts";
 import { Counter, exponentialBounds, Gauge, Histogram } from "../../base/metrics.ts";
 import type { Clock } from "../../io/io.ts";
 import type { Pace, Pacer } from "../../io/pacer.ts";
+import { RateLimitedLog } from "../../io/rate-limited-log.ts";
 import {
   Condition,
   nextIteration,
@@ -71,6 +73,7 @@ const COMMIT_WRITE_MULTIPLE = 3;
 
 class CompactionMetrics {
   readonly keys: Counter = new Counter();
+  readonly applyPauseSeconds: Counter = new Counter();
   readonly lastUnixSeconds: Gauge = new Gauge();
   // As in etcd's metrics, a "pause" here is the time for which a step blocks other work. It is not
   // the sleep between steps.
@@ -85,6 +88,7 @@ interface CompactorDeps {
   readonly log: Logger;
   readonly options: Pick<MemberOptions, "compactionSleepMs" | "memoryBytes">;
   readonly pacer: Pacer;
+  readonly raft: { readonly isLeader: boolean };
   readonly state: Pick<State, "alarms" | "compaction" | "mvcc">;
   readonly backend: Backend;
   readonly debtAllowanceBytes: number;
@@ -116,10 +120,13 @@ export class Compactor {
   #accruesDebt = false;
   /** `Mvcc.historyMemoryBytes` when the compactor was last idle. */
   #initialHistoryMemoryBytes = 0;
-  #afterOverload: (() => void) | undefined;
+  /** Set while applying is paused. `sinceMs` is how far the metric has counted the pause. */
+  #applyPause: { readonly resume: () => void; sinceMs: number } | undefined;
+  readonly #pauseLog: RateLimitedLog;
 
   constructor(deps: CompactorDeps) {
     this.#deps = deps;
+    this.#pauseLog = new RateLimitedLog(deps);
   }
 
   /** Also resumes a compaction that was interrupted by the last shutdown. */
@@ -213,15 +220,19 @@ export class Compactor {
   #setAccruesDebt(accruesDebt: boolean): void {
     this.measureDebt();
     this.#accruesDebt = accruesDebt;
-    const task = this.#afterOverload;
-    if (task === undefined || this.isOverloaded) return;
-    this.#afterOverload = undefined;
-    task();
+    const pause = this.#applyPause;
+    if (pause === undefined) return;
+    const nowMs = this.#deps.clock.monotonicMs();
+    this.metrics.applyPauseSeconds.add((nowMs - pause.sinceMs) / 1000);
+    pause.sinceMs = nowMs;
+    if (this.isOverloaded) return;
+    this.#applyPause = undefined;
+    pause.resume();
   }
 
-  /** True while the compaction is too far behind, and can catch up if no entries are applied. */
+  /** True while a follower's compaction is too far behind, and can catch up if applying pauses. */
   get isOverloaded(): boolean {
-    if (!this.#accruesDebt) return false;
+    if (!this.#accruesDebt || this.#deps.raft.isLeader) return false;
     const { debtAllowanceBytes, memory, state } = this.#deps;
     const maxMemoryBytes =
       Math.max(this.#initialHistoryMemoryBytes, memory.maxHistoryBytes) +
@@ -234,14 +245,22 @@ export class Compactor {
 
   /** Calls `task` once `isOverloaded` is false, possibly immediately. Only one task can wait. */
   afterOverload(task: () => void): void {
-    assert(this.#afterOverload === undefined, "two tasks are waiting for the compactor");
-    if (this.isOverloaded) this.#afterOverload = task;
-    else task();
+    assert(this.#applyPause === undefined, "two tasks are waiting for the compactor");
+    if (!this.isOverloaded) {
+      task();
+      return;
+    }
+    const { clock, state } = this.#deps;
+    this.#applyPause = { resume: task, sinceMs: clock.monotonicMs() };
+    this.#pauseLog.warn("paused applying entries until the compaction has caught up", {
+      "compaction-debt-bytes": Math.round(this.#debtBytes),
+      "history-memory-bytes": state.mvcc.historyMemoryBytes,
+    });
   }
 
   readonly #isUrgent = (): boolean =>
     this.#expediteCount > 0 ||
-    this.#afterOverload !== undefined ||
+    this.#applyPause !== undefined ||
     this.#debtBytes > this.#deps.debtAllowanceBytes ||
     this.#deps.budget.pressure > 1 ||
     this.#deps.hasWaitingWrites();
@@ -326,7 +345,7 @@ export class Compactor {
     } while (!job.isDone && state.compaction.isBlockedByReader);
   }
 
-  /** How many more deletions the disk has space for until the next commit. It can be negative. */
+  /** How many more deletions the next commit has disk space and memory for. It can be negative. */
   get #remainingDeletions(): number {
     const { state, budget } = this.#deps;
     const uncommittedCount = state.compaction.deletedTotal - this.#deletedAtCommitCount;
@@ -334,14 +353,13 @@ export class Compactor {
   }
 
   /**
-   * Commits if the backend or the disk cannot take more deletions, or if many are uncommitted and
-   * no writes are waiting for space. Otherwise waits for the pages that the last step did not find
-   * in memory.
+   * Commits if the backend or the disk cannot take more deletions, or if many are uncommitted.
+   * Otherwise waits for the pages that the last step did not find in memory.
    */
   *#awaitBackend(): Task {
-    const { state, backend, options, hasWaitingWrites } = this.#deps;
+    const { state, backend, options } = this.#deps;
     const { deletedBytes } = state.compaction;
-    const canContinue = deletedBytes < this.#commitAtBytes || hasWaitingWrites();
+    const canContinue = deletedBytes < this.#commitAtBytes;
     if (canContinue && !backend.isOverloaded && this.#remainingDeletions > 0) {
       yield* waitFor((resume) => backend.afterPrefetch(resume));
       return;

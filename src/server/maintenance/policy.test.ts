@@ -15,6 +15,7 @@ function inputsOf(given: Partial<PolicyInputs>): PolicyInputs {
     fragmentedBytes: 0,
     refillBytes: 0,
     mustShrink: false,
+    isReserveShort: false,
     role: "leader",
     canCompact: true,
     hasExpiredHistory: () => true,

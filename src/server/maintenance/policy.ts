@@ -12,6 +12,7 @@
 
 import { humanSize, percent } from "../../base/human-size.ts";
 import type { HistoryCut } from "../../state/mvcc/history-size.ts";
+import { RESERVE_BYTES } from "../../storage/store.ts";
 import type { HistoryBudget } from "../admission/space-budget.ts";
 
 /**
@@ -35,6 +36,10 @@ const MIN_GAIN = 0.05;
 /** A file is bloated if it could shrink by this factor, and by `MIN_BLOAT` of the quota. */
 const MAX_BLOAT_FACTOR = 1.5;
 const MIN_BLOAT = 1 / 256;
+/** On a full disk, shrinking is worthwhile if it refills this fraction of the file's reserve. */
+const MIN_REFILL = 1 / 16;
+/** A defragmentation has made progress if it reduces the pages in use to this fraction. */
+const PROGRESS_RATIO = 0.9;
 
 export interface PolicyInputs {
   readonly liveBytes: number;
@@ -49,10 +54,12 @@ export interface PolicyInputs {
   readonly fragmentedBytes: number;
   /** The free space to leave in the file, because writes would refill it within the window. */
   readonly refillBytes: number;
-  /** See `SpaceBudget.mustShrink`. */
+  /** See `mustShrink` in budgets.ts. */
   readonly mustShrink: boolean;
+  /** See `DiskBudgets.isReserveShort`. */
+  readonly isReserveShort: boolean;
   readonly role: "leader" | "follower" | "leaderless";
-  /** False on a learner or a full disk, during a compaction, or if nothing is left to compact. */
+  /** False on a learner, during a compaction, or if nothing is left to compact. */
   readonly canCompact: boolean;
   /** Reports whether some history is older than this member's clients and retention flags need. */
   readonly hasExpiredHistory: () => boolean;
@@ -60,20 +67,68 @@ export interface PolicyInputs {
   readonly canDisarm: boolean;
 }
 
+/** The timeout for querying peers, and the bounds of the exponential backoff after a failure. */
+const ROUTINE = { peerTimeoutMs: 2000, minRetryMs: 30_000, maxRetryMs: 3600_000 };
+/** The same for the rules that writes may be waiting for. */
+const URGENT = { peerTimeoutMs: 100, minRetryMs: 200, maxRetryMs: 2000 };
+
 export interface Rule {
   readonly name: "expire" | "evict" | "shrink" | "repack" | "disarm";
   /** What the logs, events and metrics call it. */
   readonly action: "compact" | "defragment" | "disarm";
   /** Returns the reason to act now, or undefined if there is none. */
   readonly evaluate: (inputs: PolicyInputs) => string | undefined;
+  readonly timing: typeof ROUTINE;
+  /** How long the rule waits after the member's startup. Default: 0. */
+  readonly startDelayMs?: number;
+  /** How long the rule waits after a success. Default: 0. */
+  readonly restMs?: number;
+  /** Reports whether an action that has completed should back off like one that has failed. */
+  readonly wasFutile?: (before: PolicyInputs, after: PolicyInputs) => boolean;
+  /** Reports whether enough has changed since a backoff began to end it early. */
+  readonly endsBackoff?: (before: PolicyInputs, now: PolicyInputs) => boolean;
 }
 
 export const RULES: readonly Rule[] = [
-  { name: "disarm", action: "disarm", evaluate: reasonToDisarm },
-  { name: "evict", action: "compact", evaluate: reasonToEvict },
-  { name: "expire", action: "compact", evaluate: reasonToExpire },
-  { name: "shrink", action: "defragment", evaluate: reasonToShrink },
-  { name: "repack", action: "defragment", evaluate: reasonToRepack },
+  {
+    name: "disarm",
+    action: "disarm",
+    evaluate: reasonToDisarm,
+    // Every running member has to agree, so slow ones get time to respond.
+    timing: { ...URGENT, peerTimeoutMs: ROUTINE.peerTimeoutMs },
+  },
+  { name: "evict", action: "compact", evaluate: reasonToEvict, timing: URGENT },
+  {
+    name: "expire",
+    action: "compact",
+    evaluate: reasonToExpire,
+    timing: ROUTINE,
+    // Under steady writes, it would otherwise run again immediately, for little gain.
+    restMs: HISTORY_WINDOW_MS,
+  },
+  {
+    name: "shrink",
+    action: "defragment",
+    evaluate: reasonToShrink,
+    timing: ROUTINE,
+    // A file cannot always shrink, for example while a snapshot pins its last pages.
+    wasFutile: (_, after) => reasonToShrink(after) !== undefined,
+    // The WAL or the reserve may need the pages that have been freed meanwhile.
+    endsBackoff: (before, now) =>
+      now.inUseBytes < PROGRESS_RATIO * before.inUseBytes ||
+      refillsReserve(now, before.inUseBytes - now.inUseBytes),
+  },
+  {
+    name: "repack",
+    action: "defragment",
+    evaluate: reasonToRepack,
+    timing: ROUTINE,
+    // A repack reads the whole file, which a member that has just started cannot afford.
+    startDelayMs: ROUTINE.minRetryMs,
+    restMs: HISTORY_WINDOW_MS,
+    wasFutile: (before, after) =>
+      reasonToRepack(after) !== undefined || after.inUseBytes > PROGRESS_RATIO * before.inUseBytes,
+  },
 ];
 
 function reasonToDisarm({ canDisarm, role, liveBytes }: PolicyInputs): string | undefined {
@@ -101,7 +156,14 @@ function reasonToExpire(inputs: PolicyInputs): string | undefined {
 }
 
 function reasonToShrink(inputs: PolicyInputs): string | undefined {
-  return reasonToDefragment(inputs, inputs.inUseBytes, "free");
+  const { fileBytes, inUseBytes } = inputs;
+  if (refillsReserve(inputs, fileBytes - inUseBytes))
+    return `the disk is full, and ${humanSize(fileBytes - inUseBytes)} of the file is free`;
+  return reasonToDefragment(inputs, inUseBytes, "free");
+}
+
+function refillsReserve({ isReserveShort }: PolicyInputs, freedBytes: number): boolean {
+  return isReserveShort && freedBytes >= MIN_REFILL * RESERVE_BYTES;
 }
 
 function reasonToRepack(inputs: PolicyInputs): string | undefined {

@@ -54,6 +54,7 @@ export class MaintenanceScheduler {
       autoCompaction: options.autoCompaction,
       needs: this.needs,
       isLeader: () => raft.isLeader,
+      measure: () => this.#measure(),
       policyInputs: () => this.#policyInputs(),
     });
   }
@@ -66,6 +67,7 @@ export class MaintenanceScheduler {
   /** Called after each batch of applied entries, and on every tick, because all writes may wait. */
   checkIfDue(): void {
     const { backend, budget, state } = this.#deps;
+    budget.update();
     const isShort = budget.isShort || state.alarms.isActive(AlarmType.NOSPACE);
     if (isShort || backend.writtenBytes >= this.#checkAtBytes) this.#check();
   }
@@ -76,11 +78,15 @@ export class MaintenanceScheduler {
 
   #check(): void {
     const { backend, budget } = this.#deps;
-    // Querying a hung file system could block the event loop.
-    if (!this.#deps.diskHang.isSuspected) budget.measure();
+    this.#measure();
     const intervalBytes = CHECK_INTERVAL_RATIO * budget.tightest.maxBytes;
     this.#checkAtBytes = backend.writtenBytes + Math.min(intervalBytes, MAX_CHECK_INTERVAL_BYTES);
     this.auto.check();
+  }
+
+  #measure(): void {
+    // Querying a hung file system could block the event loop.
+    if (!this.#deps.diskHang.isSuspected) this.#deps.budget.measure();
   }
 
   *#checkPeriodically(): Task {
@@ -90,6 +96,7 @@ export class MaintenanceScheduler {
       this.needs.sample();
       if (samples.length * CHECK_INTERVAL_MS > WRITE_RATE_WINDOW_MS) samples.shift();
       samples.push(backend.writtenBytes);
+      backend.refillReserve();
       this.#check();
       yield* sleep(clock, CHECK_INTERVAL_MS);
     }
@@ -108,11 +115,11 @@ export class MaintenanceScheduler {
       fragmentedBytes: defragmenter.fragmentedBytes,
       refillBytes: (recentBytes * HISTORY_WINDOW_MS) / WRITE_RATE_WINDOW_MS,
       mustShrink: budget.mustShrink,
+      isReserveShort: budget.isReserveShort,
       role: raft.isLeader ? "leader" : raft.lead === 0n ? "leaderless" : "follower",
       // A standby's limits must not cost the voters their history.
       canCompact:
         !raft.isLearner &&
-        budget.canCompact &&
         state.compaction.current === undefined &&
         mvcc.compactRevision < mvcc.currentRevision,
       hasExpiredHistory: () =>

@@ -512,7 +512,7 @@ export class Compaction {
       index.compact(keys.slot, revision);
       remaining -= index.history.visitedNodeCount / NODES_PER_KEY;
     }
-    return keys.count === 0;
+    return index.history.reclaim(this.#keysPerStep * NODES_PER_KEY) && keys.count === 0;
   }
 
   #finish(job: CompactionJob): void {

@@ -33,7 +33,8 @@ test("the memory of history is what the index has allocated for it, and compacti
   applied.put("live", "v");
   const nameBytes = keys.join("").length;
   for (const { state } of [applied, applied.restarted()]) {
-    const keyBytes = state.mvcc.historyMemoryBytes - 24 * state.mvcc.index.history.nodeCount;
+    // Each key has four old values, and three nodes for its first tombstone.
+    const keyBytes = state.mvcc.historyMemoryBytes - 24 * 7 * keys.length;
     assert.ok(keyBytes > nameBytes && keyBytes < nameBytes + 100 * keys.length, `${keyBytes}`);
   }
   const { indexBytes } = mvcc;

@@ -205,17 +205,25 @@ test("a put throws unless its revision is newer than the key's last revision", (
   assert.throws(() => history.put(0, 4, 9), /not newer/);
 });
 
-test("nodes that a compaction frees are reused", () => {
+test("the memory of compacted revisions is reused, and released after a burst", () => {
   const history = new KeyHistory();
   history.ensureRow(0);
-  const main = { value: 1 };
-  const updateAndCompact = (): void => {
-    for (let i = 0; i < 20_000; i++) history.put(0, ++main.value, 0);
-    history.compact(0, main.value);
+  let main = 1;
+  /** Keeps the last 1,000 revisions, so that the history is never empty. */
+  const updateAndCompact = (count: number): number => {
+    for (let i = 0; i < count; i++) history.put(0, ++main, 0);
+    const peakBytes = history.nodeMemoryBytes;
+    history.compact(0, main - 1000);
+    while (!history.reclaim(100));
+    let expected = main;
+    history.forEach(0, (found) => assert.equal(found, expected--));
+    assert.ok(expected < main - 1000);
+    return peakBytes;
   };
-  updateAndCompact();
-  updateAndCompact();
-  const before = history.nodeCount;
-  for (let round = 0; round < 5; round++) updateAndCompact();
-  assert.equal(history.nodeCount, before);
+  const usualBytes = updateAndCompact(20_000);
+  for (let round = 0; round < 5; round++) assert.equal(updateAndCompact(20_000), usualBytes);
+  assert.ok(updateAndCompact(500_000) > 10 * usualBytes);
+  assert.ok(history.nodeMemoryBytes < 2 * usualBytes, `${history.nodeMemoryBytes} bytes`);
+  updateAndCompact(2000);
+  assert.ok(history.nodeMemoryBytes < usualBytes, `${history.nodeMemoryBytes} bytes`);
 });

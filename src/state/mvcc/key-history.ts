@@ -27,6 +27,10 @@
 // A node has the size and checksum of its record (both 0 for a tombstone), so that compaction can
 // delete the record without reading it.
 //
+// Nodes are allocated in segments, always from the lowest one with space. Compaction frees the oldest
+// revisions, so the higher segments drain after a burst. An empty segment is released, because keys
+// and leases could not use its memory.
+//
 // As in etcd, lookups walk from newest to oldest, because most reads are for recent revisions.
 // Results are returned in the `found*` fields to avoid allocating.
 
@@ -72,6 +76,14 @@ function newSegment(doubleCount: number): Segment {
 
 const NO_SEGMENT = newSegment(0);
 
+/** Which nodes of a segment are in use. */
+interface SegmentUsage {
+  /** The nodes that are in a key's list, or in a released list that is not reclaimed yet. */
+  usedCount: number;
+  /** The first reclaimed node, or 0. Its `next` word points to another one. */
+  freeNode: number;
+}
+
 /**
  * Makes a segment from an array that was loaded from a checkpoint (a copy of the index on disk). A
  * full array is used without copying. A shorter one is copied, so that the segment has space to
@@ -104,26 +116,33 @@ export class KeyHistory {
 
   readonly #rows: Segment[] = [];
   readonly #nodes: Segment[] = [];
-  #nodeCount = 1; // 0 is the end of a list
+  /** Has an entry for each of `#nodes`. Node 0 counts as used, because 0 is the end of a list. */
+  readonly #usage: SegmentUsage[] = [];
+  /** All segments below this one are full. */
+  #openSegment = 0;
+  #segmentCount = 0;
+  /** The next node of a copy, which is filled in order and never frees a node. */
+  #nodeCount = 1;
   /** The number of node segments that `takeNodes` has removed. */
   #takenSegmentCount = 0;
   /**
-   * The first node of the list that was freed last, or 0. Its `size` word points to the list that
-   * was freed before it, so the freed lists form a stack that needs no memory of its own.
+   * The first node of the list that was released last, or 0. Its `size` word points to the list that
+   * was released before it, so the released lists form a stack that needs no memory of its own.
    */
-  #freeList = 0;
+  #releasedList = 0;
 
-  /** The number of nodes ever created, in lists or free. */
+  /** The number of nodes that were copied into this history. */
   get nodeCount(): number {
     return this.#nodeCount - 1;
   }
 
+  /** The memory of the nodes, including the free ones in segments that are partly in use. */
+  get nodeMemoryBytes(): number {
+    return this.#segmentCount * SEGMENT_NODES * NODE_BYTES;
+  }
+
   get memoryBytes(): number {
-    return (
-      8 *
-      (this.#rows.length * BLOCK_SLOTS * ROW_DOUBLES +
-        this.#nodes.length * SEGMENT_NODES * NODE_DOUBLES)
-    );
+    return 8 * this.#rows.length * BLOCK_SLOTS * ROW_DOUBLES + this.nodeMemoryBytes;
   }
 
   /** Ensures that `slot` has a row. New slots must be added in ascending order. */
@@ -459,6 +478,7 @@ export class KeyHistory {
     for (let remaining = maxNodes; node !== 0 && remaining > 0; remaining--) {
       const next = this.#nextOf(node);
       const copy = target.#nodeCount++;
+      if (copy >>> NODE_BITS === target.#nodes.length) target.#allocateSegment(copy >>> NODE_BITS);
       const sub = this.#wordOf(node, NODE_SUB);
       const sizeBytes = this.#wordOf(node, NODE_SIZE);
       const checksum = this.#wordOf(node, NODE_CHECKSUM);
@@ -520,12 +540,36 @@ export class KeyHistory {
 
   loadNodes(saved: Float64Array): void {
     this.#nodes.push(segmentOf(saved, NODE_DOUBLES * SEGMENT_NODES));
+    this.#usage.push({ usedCount: saved.length / NODE_DOUBLES, freeNode: 0 });
+    this.#segmentCount++;
   }
 
   /** Finishes loading a checkpoint. Returns false if nodes are missing. */
   finishLoad(nodeCount: number): boolean {
-    this.#nodeCount = nodeCount + 1;
-    return this.#nodes.length === (nodeCount === 0 ? 0 : (nodeCount >>> NODE_BITS) + 1);
+    const loadedCount = this.#usage.reduce((sum, { usedCount }) => sum + usedCount, 0);
+    return loadedCount === (nodeCount === 0 ? 0 : nodeCount + 1);
+  }
+
+  /**
+   * Frees up to `maxNodes` of the nodes that `compact` and `clear` have dropped, and releases the
+   * segments that become empty. Returns true if none are left.
+   */
+  reclaim(maxNodes: number): boolean {
+    for (let count = 0; count < maxNodes && this.#releasedList !== 0; count++) {
+      const node = this.#releasedList;
+      this.#releasedList = this.#wordOf(node, NODE_SIZE);
+      this.#releaseList(this.#nextOf(node));
+      const index = node >>> NODE_BITS;
+      const usage = this.#usage[index]!;
+      this.#nodes[index]!.words[(node & NODE_MASK) * NODE_WORDS + NODE_NEXT] = usage.freeNode;
+      usage.freeNode = node;
+      this.#openSegment = Math.min(this.#openSegment, index);
+      if (--usage.usedCount > 0) continue;
+      usage.freeNode = 0;
+      this.#nodes[index] = NO_SEGMENT;
+      this.#segmentCount--;
+    }
+    return this.#releasedList === 0;
   }
 
   /**
@@ -562,15 +606,23 @@ export class KeyHistory {
   }
 
   #newNode(main: number, sub: number, next: number, sizeBytes = 0, checksum = 0): number {
-    let node = this.#freeList;
-    if (node !== 0) {
-      this.#freeList = this.#wordOf(node, NODE_SIZE);
-      this.#releaseList(this.#nextOf(node));
-    } else {
-      node = this.#nodeCount++;
-    }
+    while (this.#usage[this.#openSegment]?.usedCount === SEGMENT_NODES) this.#openSegment++;
+    const index = this.#openSegment;
+    if ((this.#usage[index]?.usedCount ?? 0) === 0) this.#allocateSegment(index);
+    const usage = this.#usage[index]!;
+    let node = usage.freeNode;
+    // A segment without reclaimed nodes is in use from its beginning, without gaps.
+    if (node === 0) node = index * SEGMENT_NODES + usage.usedCount;
+    else usage.freeNode = this.#nextOf(node);
+    usage.usedCount++;
     this.#writeNode(node, main, sub, next, sizeBytes, checksum);
     return node;
+  }
+
+  #allocateSegment(index: number): void {
+    this.#nodes[index] = newSegment(NODE_DOUBLES * SEGMENT_NODES);
+    this.#usage[index] = { usedCount: index === 0 ? 1 : 0, freeNode: 0 };
+    this.#segmentCount++;
   }
 
   #writeNode(
@@ -581,8 +633,6 @@ export class KeyHistory {
     sizeBytes: number,
     checksum: number,
   ): void {
-    if (node >>> NODE_BITS === this.#nodes.length)
-      this.#nodes.push(newSegment(NODE_DOUBLES * SEGMENT_NODES));
     const { doubles, words } = this.#nodes[node >>> NODE_BITS]!;
     const at = (node & NODE_MASK) * NODE_DOUBLES;
     doubles[at] = main;
@@ -592,12 +642,12 @@ export class KeyHistory {
     words[2 * at + NODE_CHECKSUM] = checksum;
   }
 
-  /** Frees a whole list in O(1). */
+  /** Leaves a whole list to `reclaim`, in O(1). */
   #releaseList(list: number): void {
     if (list === 0) return;
     const { words } = this.#nodes[list >>> NODE_BITS]!;
-    words[(list & NODE_MASK) * NODE_WORDS + NODE_SIZE] = this.#freeList;
-    this.#freeList = list;
+    words[(list & NODE_MASK) * NODE_WORDS + NODE_SIZE] = this.#releasedList;
+    this.#releasedList = list;
   }
 
   #mainOf(node: number): number {

@@ -10,7 +10,6 @@ import { BucketView, readBucketHeader } from "./bucket.ts";
 import { PageSet, type Span } from "./free-pages.ts";
 import { Freelist, freelistHeader, readFreelist } from "./freelist.ts";
 import { encodeMetaPage, FREELIST_ABSENT, type Meta, readNewestMeta } from "./meta.ts";
-import { leafPagesFor } from "./node.ts";
 import {
   BoltError,
   BUCKET_ELEMENT,
@@ -89,8 +88,6 @@ export class Db {
   #tx: Tx | undefined;
   /** The unused page count at the start of the write transaction, before it freed any pages. */
   #unusedBefore = 0;
-  /** The last result of `scatteredBytes`, and what it was computed for. */
-  #scattered = { txid: -1, runPages: 0, pageCount: 0 };
 
   /**
    * Opens the latest state. If `loadsFreelist` is false, the caller must run `loadFreelist` later.
@@ -153,22 +150,6 @@ export class Db {
   /** The size of the unused pages that readers of older states may need. */
   get pinnedBytes(): number {
     return this.freelist.pinnedPageCount * this.pageSize;
-  }
-
-  /**
-   * Returns the size of the free pages that are of no use for keys and values of `pairBytes` each,
-   * because a leaf needs contiguous pages. It scans the freelist once per commit and leaf size.
-   */
-  scatteredBytes(pairBytes: number): number {
-    const runPages = leafPagesFor(pairBytes, this.pageSize);
-    if (runPages === 1) return 0;
-    const { txid } = this.#view.meta;
-    if (this.#scattered.txid !== txid || this.#scattered.runPages !== runPages) {
-      // The pages that the last commit has freed can join their neighbors into longer runs.
-      if (this.#tx === undefined) this.freelist.releasePending();
-      this.#scattered = { txid, runPages, pageCount: this.freelist.scatteredPageCount(runPages) };
-    }
-    return this.#scattered.pageCount * this.pageSize;
   }
 
   begin(): Tx {

@@ -93,15 +93,6 @@ export class Freelist {
     return this.#readerCountByTxid.size === 0 ? 0 : this.#pendingPages;
   }
 
-  /** Returns how many free pages would remain after allocating all runs of `runPages` pages. */
-  scatteredPageCount(runPages: number): number {
-    let pageCount = 0;
-    this.#free.forEach((_start, count) => {
-      pageCount += count % runPages;
-    });
-    return pageCount;
-  }
-
   get readerCount(): number {
     let count = 0;
     for (const readers of this.#readerCountByTxid.values()) count += readers;

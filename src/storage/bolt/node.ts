@@ -151,14 +151,6 @@ export function splitIndex(node: Node, from: number, pageSize: number, fillBytes
   return mayShare && sharingSavesPage(size, added, pageSize) ? end + 1 : end;
 }
 
-/** Returns how many pages a leaf takes if its keys and values have `pairBytes` each. */
-export function leafPagesFor(pairBytes: number, pageSize: number): number {
-  const addedBytes = ELEMENT_BYTES + pairBytes;
-  const leafBytes = PAGE_HEADER_BYTES + addedBytes;
-  const isShared = sharingSavesPage(leafBytes, addedBytes, pageSize);
-  return Math.ceil((isShared ? leafBytes + addedBytes : leafBytes) / pageSize);
-}
-
 /** Reports whether an element of `addedBytes` should join a leaf instead of starting a new one. */
 export function sharingSavesPage(leafBytes: number, addedBytes: number, pageSize: number): boolean {
   const leafPages = Math.ceil(leafBytes / pageSize);

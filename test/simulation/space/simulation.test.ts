@@ -3,7 +3,7 @@
 import { test } from "node:test";
 import { scaled } from "../../support/scale.ts";
 import { SEED } from "../../support/seed.ts";
-import { type SpacePlan, simulateSpace } from "./simulation.ts";
+import { exemptionCounts, type SpacePlan, simulateSpace } from "./simulation.ts";
 
 const SEED_COUNT = Number(process.env["SPACE_SEEDS"] ?? scaled(2, 300));
 /**
@@ -52,6 +52,12 @@ const REGRESSIONS: Record<string, Partial<SpacePlan>> = {
     filledMembers: [3],
     leftBytes: 390_000,
   },
+  "a single member's full disk, with large values": {
+    valueBytes: [1000, 20_000],
+    liveRatio: 0.5,
+    pattern: "scattered",
+    filledMembers: [1],
+  },
   "a single member's full disk": { valueBytes: [1000], filledMembers: [1] },
 };
 
@@ -61,3 +67,8 @@ for (const [name, plan] of Object.entries(REGRESSIONS)) {
 for (const seed of [...KEPT_SEEDS, ...Array.from({ length: SEED_COUNT }, (_, at) => SEED + at)]) {
   test(`seed ${seed}`, () => simulateSpace(seed));
 }
+
+test("the exemptions that these runs have used", (context) => {
+  for (const [exemption, count] of exemptionCounts)
+    context.diagnostic(`${count} times: ${exemption}`);
+});

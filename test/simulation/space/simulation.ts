@@ -36,7 +36,9 @@ import { Ledger } from "./ledger.ts";
 const QUOTA_BYTES = 1_000_000;
 /** The WAL, the guide's smallest volume and related limits, at 1/256 of their real size. */
 const SEGMENT_BYTES = 250_000;
-const MIN_VOLUME_BYTES = 1e9 / 256;
+/** Pages keep their real size, so the database's reserve is scaled less, and the volume makes up for it. */
+const RESERVE_BYTES = 2 ** 24 / 64;
+const MIN_VOLUME_BYTES = 1e9 / 256 + 2 * (RESERVE_BYTES - 2 ** 24 / 256);
 const DEBT_ALLOWANCE_BYTES = 2 ** 25 / 256;
 const SCALED_LIMITS = {
   "log-snapshots.ts:SNAPSHOT_BYTES": 1 << 20,
@@ -57,8 +59,8 @@ const SCALED_LIMITS = {
   REMEASURE_GROWTH_BYTES: 1 << 13,
   MAX_DEAD_BYTES: 1 << 7,
   MAX_CHECK_INTERVAL_BYTES: 1 << 12,
-  // Pages keep their real size, so this is scaled less.
-  MAX_COMMIT_RESERVE_BYTES: 1 << 17,
+  "store.ts:RESERVE_BYTES": RESERVE_BYTES,
+  MIN_EXTENT_PAGES: 1,
 };
 /** The guide's smallest memory limit, and what an empty member uses, at the same scale. */
 const MIN_MEMORY_BYTES = 2 ** 28 / 256;
@@ -78,6 +80,31 @@ const REST_MS = 3600_000;
 const MAX_FILE_MULTIPLE = 3.5;
 /** The free pages that a file keeps for its next commits, and as many for moving large leaves. */
 const FILE_HEADROOM_BYTES = 140_000;
+
+/** A member learns that a peer's disk is full from reports, which it requests at this interval. */
+const REPORT_INTERVAL_MS = 10_000;
+
+/** The only cases in which a run accepts what would otherwise break a promise. */
+const EXEMPTIONS = [
+  "a write fails during a fault, but not for a shortage",
+  "a writer uses a lease that another writer has revoked",
+  "a previous value is missing beyond the retention",
+  "a member with a full disk exits while a quorum has space",
+  "a member with a full disk exits before its peers know that no quorum has space",
+  "a write is lost with a member that exits",
+  "a write is rejected because no quorum has disk space",
+  "needed history is compacted while a disk is full",
+] as const;
+type Exemption = (typeof EXEMPTIONS)[number];
+
+/** How often each exemption has been used in this process. */
+export const exemptionCounts: Map<Exemption, number> = new Map(EXEMPTIONS.map((name) => [name, 0]));
+
+/** Returns `applies`, and counts the exemption if it does. */
+function excuse(exemption: Exemption, applies: boolean): boolean {
+  if (applies) exemptionCounts.set(exemption, exemptionCounts.get(exemption)! + 1);
+  return applies;
+}
 
 const FAULTS = [
   "crash",
@@ -117,7 +144,7 @@ export interface SpacePlan {
   readonly overfill: "never" | "stays up" | "stays down" | "returns";
 }
 
-function drawPlan(seed: number): SpacePlan {
+export function drawPlan(seed: number): SpacePlan {
   const random = new SimRandom(seed).fork("plan");
   const sizes = [50, 300, 1000, 1000, 1400, 2100, 2100, 3000, 4200, 4200, 9000, 20_000];
   const disk = random.pick(["ample", "ample", "ample", "ample", "small", "low"] as const);
@@ -192,10 +219,13 @@ class SpaceSimulation {
   #mayBeFull = false;
   /** The members whose disks are full now. */
   #filled: readonly number[] = [];
+  #quorumHadSpaceAtMs = 0;
+  /** The most pages that any member has had in use since each of the last two evictions. */
+  #peakInUseBytes: [number, number] = [0, 0];
   #memoryLimitBytes = Infinity;
   #sequence = 0;
   #endFault: (() => void) | undefined;
-  /** The usage at the last two evictions. */
+  /** The size of history at the last two evictions. */
   #peakBytes: [number, number] = [0, 0];
   /** The same for the memory of history. */
   #peakMemoryBytes: [number, number] = [0, 0];
@@ -300,7 +330,12 @@ class SpaceSimulation {
       const calls = Array.from({ length: writers }, () => this.#write(this.#pickMember()));
       for (const call of calls) {
         const message = `${this.#await(call).error?.message}`;
-        const isAllowed = hasFaults ? !SHORTAGE_ERROR.test(message) : isServed(call);
+        const isAllowed =
+          isServed(call) ||
+          excuse(
+            "a write fails during a fault, but not for a shortage",
+            hasFaults && !SHORTAGE_ERROR.test(message),
+          );
         require(isAllowed, "2: no write fails for space or memory", () => message);
       }
       if (this.#random.oneIn(8)) this.#readAndWatch(this.#pickMember());
@@ -406,8 +441,14 @@ class SpaceSimulation {
     const sink = new FakeWatchSink((bytes) => {
       for (const { kv, prevKv } of decodeWatchResponse(bytes).events) {
         // The compactions of the retention flags are etcd's, and can drop a previous value.
-        const isExcused = kv!.version === 1 || this.#isBeyondRetention(kv!.modRevision);
-        require(prevKv !== undefined || isExcused, "4: a spared watcher misses nothing", () => {
+        const isComplete = prevKv !== undefined || kv!.version === 1;
+        const isAllowed =
+          isComplete ||
+          excuse(
+            "a previous value is missing beyond the retention",
+            this.#isBeyondRetention(kv!.modRevision),
+          );
+        require(isAllowed, "4: a spared watcher misses nothing", () => {
           return `revision ${kv!.modRevision} has no previous value`;
         });
       }
@@ -496,25 +537,28 @@ class SpaceSimulation {
     const capacities = filledMembers.map((at) => {
       const disk = cluster.diskOf(at);
       const { capacityBytes } = disk;
-      disk.capacityBytes = 1e12;
-      disk.capacityBytes = Math.min(capacityBytes, 1e12 - disk.freeBytes() + leftBytes);
+      disk.fill(leftBytes);
       return capacityBytes;
     });
     this.#filled = filledMembers;
-    // Large records can still make a member exit (see "A full disk" in auto-maintenance.md).
-    const hasLargeLeaves = this.#recordBytesOf(Math.max(...this.#plan.valueBytes)) > 2000;
-    const mayExit = cluster.size > 1 || hasLargeLeaves;
     let exitedAtMs = Number.NEGATIVE_INFINITY;
     const { onFatal } = cluster;
     cluster.onFatal = (at, error) => {
-      const isAllowed = mayExit && filledMembers.includes(at) && /ENOSPC/.test(error.message);
-      require(isAllowed, "5: a single member outlasts its full disk", () => `${error}`);
+      const isFull = filledMembers.includes(at) && /ENOSPC/.test(error.message);
+      const quorumFullForMs = cluster.world.nowMs - this.#quorumHadSpaceAtMs;
+      const isAllowed =
+        isFull &&
+        (excuse("a member with a full disk exits while a quorum has space", this.#hasQuorumSpace) ||
+          excuse(
+            "a member with a full disk exits before its peers know that no quorum has space",
+            cluster.size > 1 && quorumFullForMs < REPORT_INTERVAL_MS,
+          ));
+      require(isAllowed, "5: a member that the quorum needs outlasts its full disk", () =>
+        `${error}`);
       if (this.#watcher?.member === cluster.node(at).member) this.#watcher = undefined;
       exitedAtMs = cluster.world.nowMs;
       cluster.kill(at);
     };
-    // A member measures its disk every 10 s.
-    if (cluster.size === 1) cluster.world.runFor(10_000);
     let rejectedRounds = 0;
     for (let bytes = 0; bytes < QUOTA_BYTES && rejectedRounds < 3; bytes += this.#roundBytes) {
       if (cluster.running.length < cluster.size / 2) break;
@@ -523,15 +567,22 @@ class SpaceSimulation {
       while (calls.length < writers && cluster.running.length > 0)
         calls.push(this.#write(this.#pickMember()));
       const failed = calls.filter((call) => !isServed(this.#await(call)));
-      const message = failed.map(({ error }) => error?.message).join();
-      // Requests are lost with a member that exits, and during the election that may follow.
-      const isExcused = exitedAtMs > beganMs - DISARM_WITHIN_MS && !SHORTAGE_ERROR.test(message);
-      const isAllowed = failed.length === 0 || isExcused || !hasQuorum;
-      require(isAllowed, "5: a full disk does not stop the other members", () => message);
+      for (const { error } of failed) {
+        const message = `${error?.message}`;
+        // That includes the election that may follow, and a quorum that is gone.
+        const hasExited = exitedAtMs > beganMs - DISARM_WITHIN_MS;
+        const isAllowed = SHORTAGE_ERROR.test(message)
+          ? excuse(
+              "a write is rejected because no quorum has disk space",
+              !hasQuorum && /no space left/.test(message),
+            )
+          : excuse("a write is lost with a member that exits", hasExited);
+        require(isAllowed, "5: a full disk does not stop the other members", () => message);
+      }
       if (failed.length > 0 && !hasQuorum) rejectedRounds++;
       this.#pause();
     }
-    if (!mayExit) {
+    if (cluster.size === 1) {
       const key = Buffer.from(`/0/00${this.#groups[0]!.padding}`);
       const range = encodeRangeRequest({ key });
       const calls = [
@@ -550,6 +601,13 @@ class SpaceSimulation {
     cluster.onFatal = onFatal;
     this.#filled = [];
     this.#churn(0.3);
+  }
+
+  /** True if a majority is running, and can store another put by its own measurement. */
+  get #hasQuorumSpace(): boolean {
+    const { running, size } = this.#cluster;
+    const withSpace = running.filter(({ health }) => !health.localReport().diskFull);
+    return size > 1 && withSpace.length > size / 2;
   }
 
   /** Adds keys until a write is rejected, and then deletes them, as `status` advises. */
@@ -601,6 +659,10 @@ class SpaceSimulation {
       const isAllowed = this.#mayBeFull || member.state.alarms.count === 0;
       require(isAllowed, "2: no alarm is raised", () => `${liveBytes} bytes are live`);
     }
+    const inUseBytes = member.backend.sizeInUseBytes + member.backend.uncommittedBytes;
+    this.#peakInUseBytes[1] = Math.max(this.#peakInUseBytes[1], inUseBytes);
+    if (this.#filled.length > 0 && this.#hasQuorumSpace)
+      this.#quorumHadSpaceAtMs = this.#cluster.world.nowMs;
     if (compactRevision <= ledger.compactRevision) return;
     if (this.#isNeeded(compactRevision)) this.#checkEviction(compactRevision);
     ledger.compact(compactRevision);
@@ -636,23 +698,22 @@ class SpaceSimulation {
     const { liveBytes, historyBytes } = ledger;
     const describe = (): string =>
       `${ledger.freedBy(revision)} of ${historyBytes} bytes of history, with ${liveBytes} live`;
-    // Without a quorum that has disk space, any history may have to go.
-    if (this.#filled.length > this.#cluster.size / 2) return;
     // A single revision cannot be split.
     require(ledger.freedBy(revision - 1) <=
       0.55 * historyBytes, "4: at most half is given up", describe);
     // Two members can decide at the same time, and the second then sees less than it had measured.
-    const isAmple = this.#plan.disk === "ample" && this.#filled.length === 0;
-    const usedBytes = isAmple ? liveBytes + historyBytes : historyBytes;
-    const minBytes = isAmple ? 0.85 * QUOTA_BYTES : 0.4 * SEGMENT_BYTES;
     const { historyMemoryBytes } = ledger;
+    const peakBytes = Math.max(historyBytes, ...this.#peakBytes);
     const isFull =
-      Math.max(usedBytes, ...this.#peakBytes) >= minBytes ||
-      liveBytes + historyBytes >= 0.85 * QUOTA_BYTES ||
+      Math.max(...this.#peakInUseBytes) >= 0.8 * this.#cluster.running[0]!.state.quota.quotaBytes ||
+      (this.#plan.disk !== "ample" && peakBytes >= 0.4 * SEGMENT_BYTES) ||
       Math.max(historyMemoryBytes, ...this.#peakMemoryBytes) >= 0.02 * this.#memoryLimitBytes;
-    require(isFull, "4, 5: needed history is kept while it fits", describe);
+    const isAllowed =
+      isFull || excuse("needed history is compacted while a disk is full", this.#filled.length > 0);
+    require(isAllowed, "4, 5: needed history is kept while it fits", describe);
     this.#peakMemoryBytes = [this.#peakMemoryBytes[1], historyMemoryBytes];
-    this.#peakBytes = [this.#peakBytes[1], usedBytes];
+    this.#peakBytes = [this.#peakBytes[1], historyBytes];
+    this.#peakInUseBytes = [this.#peakInUseBytes[1], 0];
   }
 
   #rest(): void {
@@ -706,9 +767,11 @@ function memoryOf(member: Member | undefined): number {
   return BASE_MEMORY_BYTES + indexBytes + index.longKeyBytes - fixedBytes;
 }
 
-/** A writer can revoke the lease that another one is about to use. */
 function isServed({ response, error }: FakeUnary): boolean {
-  return response !== undefined || error === Errors.LeaseNotFound;
+  return (
+    response !== undefined ||
+    excuse("a writer uses a lease that another writer has revoked", error === Errors.LeaseNotFound)
+  );
 }
 
 function putsOf(

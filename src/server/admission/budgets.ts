@@ -1,0 +1,177 @@
+// The arithmetic of the space guarantee: pure functions from measurements to budgets.
+// space-budget.ts takes the measurements, and docs/internals/admission.md says what follows.
+//
+// Only live data counts against the quota, so history (old revisions) gets what is left of the
+// tightest of three budgets:
+//
+//   quota    what keeps the pages in use below 90% of the quota, because etcd members and etcd's
+//            alerts compare the file with the quota
+//   disk     half of what the disk could hold, or nearly all of it if the operator has set a retention
+//   memory   what the key index can hold (memory-admission.ts)
+//
+// Auto-maintenance compacts before history reaches its budget (maintenance/policy.ts).
+//
+// A write is admitted only if it is sure to fit. Free pages do not count for that, because they may
+// be too scattered for it. What counts is the database's reserve, which is allocated after its last
+// page (storage/store.ts), and the free disk space for as long as that reserve can be refilled:
+//
+//   │ pages, in use or free │ reserve for puts │ reserve for deletes │ free disk space │
+//
+// A put that does fit into free pages leaves the reserve alone, so on a full disk, puts continue
+// for as long as compactions free pages for them. Shrinking turns free pages back into reserve.
+
+import { GUARANTEED_QUOTA_RATIO } from "../../state/accounting/quota.ts";
+import { DEFAULT_PAGE_SIZE } from "../../storage/bolt/page.ts";
+import { RESERVE_BYTES } from "../../storage/store.ts";
+
+/** The share of the quota that history gets in any case, so that paged lists keep working. */
+const MIN_HISTORY_RATIO = 0.05;
+/** etcd's alert etcdDatabaseQuotaLowSpace fires if the file stays above this share of the quota. */
+const QUOTA_ALERT_RATIO = 0.95;
+/**
+ * A record can take this multiple of its size in pages.
+ * @fixed It follows from bbolt's page layout.
+ */
+const PAGE_FACTOR = 2;
+/**
+ * A leaf grows beyond a page to hold up to this many records.
+ * @fixed It follows from bbolt's rule for splitting leaves.
+ */
+const LARGE_LEAF_RECORDS = 4;
+/**
+ * A disk is about to run out if it has less space than this many WAL segments, which is 256 MB.
+ * @fixed The WAL takes a whole segment at a time, and keeps growing while a compaction runs.
+ */
+const LOW_DISK_SEGMENTS = 4;
+/** The fraction of a segment that puts must leave in the WAL, for about 10,000 deletes. */
+const LOG_RESERVE_RATIO = 1 / 64;
+/** The fraction of the memory limit that the pages of a compaction's commit may take. */
+const COMMIT_MEMORY_RATIO = 1 / 8;
+
+export interface DiskMeasurements {
+  /** The free space that the file system reports for the database. */
+  readonly freeBytes: number;
+  /** The same for the WAL. A similar value means that both are on the same disk. */
+  readonly walFreeBytes: number;
+  /** The space that is allocated after the database's last page. */
+  readonly reserveBytes: number;
+  /** True if the file system has refused to refill the reserve, whatever it reports as free. */
+  readonly isRefillRefused: boolean;
+  /** The space that is allocated after the WAL's last record. */
+  readonly walReserveBytes: number;
+  readonly segmentBytes: number;
+  readonly fileBytes: number;
+  /** The free pages that no reader has pinned. */
+  readonly freePageBytes: number;
+  /** The changes that are applied, but not in the file yet. */
+  readonly uncommittedBytes: number;
+  readonly historyBytes: number;
+}
+
+export interface DiskBudgets {
+  /** The space that the next commit is sure to find. */
+  readonly commitBytes: number;
+  /** The size of the writes that are sure to fit. It can be negative. */
+  readonly headroomBytes: number;
+  /** The history that leaves space for a second database, which a member needs to catch up. */
+  readonly comfortableHistoryBytes: number;
+  /** The history at which the disk is about to run out. */
+  readonly maxHistoryBytes: number;
+  /** True if the disk has no space for another WAL segment and a second database. */
+  readonly isTight: boolean;
+  /** True if only shrinking the file can refill the reserve. */
+  readonly isReserveShort: boolean;
+  /** True if the WAL has a disk of its own that is full, so that compacting would not help. */
+  readonly isWalDiskFull: boolean;
+}
+
+export function diskBudgets(disk: DiskMeasurements): DiskBudgets {
+  const { segmentBytes } = disk;
+  const freeBytes = disk.isRefillRefused ? 0 : disk.freeBytes;
+  const hasSeparateWal = Math.abs(disk.walFreeBytes - disk.freeBytes) > segmentBytes;
+  // On a shared disk, each write goes to the WAL once, and to the pages `PAGE_FACTOR` times.
+  const walShareBytes = hasSeparateWal ? disk.walFreeBytes : freeBytes / (1 + PAGE_FACTOR);
+  const pageShareBytes = hasSeparateWal ? freeBytes : PAGE_FACTOR * walShareBytes;
+  const tailBytes = disk.reserveBytes - PAGE_FACTOR * disk.uncommittedBytes;
+  // The last half of the reserve is for deletes and compactions.
+  const tailForPutsBytes = tailBytes - RESERVE_BYTES / 2;
+  const walHeadroomBytes = disk.walReserveBytes + walShareBytes - LOG_RESERVE_RATIO * segmentBytes;
+  const roomBytes = tailForPutsBytes + freeBytes + disk.freePageBytes;
+  const capacityBytes = disk.historyBytes + roomBytes / PAGE_FACTOR;
+  const comfortableHistoryBytes = Math.max(1, capacityBytes / 2);
+  const marginBytes = (LOW_DISK_SEGMENTS * segmentBytes) / PAGE_FACTOR;
+  return {
+    commitBytes: tailBytes + freeBytes,
+    headroomBytes: Math.min((tailForPutsBytes + pageShareBytes) / PAGE_FACTOR, walHeadroomBytes),
+    comfortableHistoryBytes,
+    maxHistoryBytes: Math.max(comfortableHistoryBytes, capacityBytes - marginBytes),
+    isTight: freeBytes < segmentBytes + disk.fileBytes,
+    isReserveShort: disk.reserveBytes + freeBytes < RESERVE_BYTES,
+    isWalDiskFull: hasSeparateWal && disk.walFreeBytes < segmentBytes,
+  };
+}
+
+export interface HistoryMeasurements {
+  /** Infinity if there is no quota. */
+  readonly quotaBytes: number;
+  /** The pages in use, and the changes that are not in the file yet. */
+  readonly inUseBytes: number;
+  readonly historyBytes: number;
+  /** The memory that history takes in the key index, and the most that it may take. */
+  readonly historyMemoryBytes: number;
+  readonly maxHistoryMemoryBytes: number;
+  /** True above the warning watermark. */
+  readonly isMemoryHigh: boolean;
+  readonly disk: Pick<DiskBudgets, "comfortableHistoryBytes" | "maxHistoryBytes">;
+  /** True if --auto-compaction-retention is set. */
+  readonly hasRetention: boolean;
+  /** The history that is kept so that a mass delete can be reverted, or 0. */
+  readonly extendedBytes: number;
+}
+
+/** How much history fits. Each value is positive, and Infinity means no limit. */
+export type HistoryBudgets = Readonly<Record<"quota" | "disk" | "memory", number>>;
+
+export function historyBudgets(measured: HistoryMeasurements): HistoryBudgets {
+  const { quotaBytes, historyBytes, historyMemoryBytes, disk, extendedBytes } = measured;
+  // History that fills its pages poorly inflates this value, which tightens the budget.
+  const otherBytes = measured.inUseBytes - historyBytes;
+  const leftBytes = GUARANTEED_QUOTA_RATIO * quotaBytes - otherBytes;
+  const wantedBytes = measured.hasRetention ? Infinity : extendedBytes;
+  // Memory is converted to the size of records at the ratio that the current history has.
+  const memoryBytes =
+    historyBytes === 0
+      ? Infinity
+      : (historyBytes * measured.maxHistoryMemoryBytes) / historyMemoryBytes;
+  return {
+    quota: Math.max(leftBytes, MIN_HISTORY_RATIO * quotaBytes, extendedBytes),
+    disk: Math.max(disk.comfortableHistoryBytes, Math.min(wantedBytes, disk.maxHistoryBytes)),
+    memory: Math.max(memoryBytes, measured.isMemoryHigh ? 0 : extendedBytes),
+  };
+}
+
+/** Reports whether the file's free pages do harm, even if writes would soon refill them. */
+export function mustShrink(measured: {
+  readonly fileBytes: number;
+  readonly quotaBytes: number;
+  readonly isDiskTight: boolean;
+}): boolean {
+  return measured.isDiskTight || measured.fileBytes > QUOTA_ALERT_RATIO * measured.quotaBytes;
+}
+
+/**
+ * Returns how many records one commit of a compaction may delete, at least 1. A commit holds the
+ * pages that it changes in memory, and frees their old versions only after it has written them.
+ */
+export function maxDeletionsPerCommit(measured: {
+  /** See `DiskBudgets.commitBytes`. */
+  readonly commitBytes: number;
+  readonly memoryLimitBytes: number;
+  /** The average size of a record of history. */
+  readonly recordBytes: number;
+}): number {
+  const maxBytes = Math.min(measured.commitBytes, COMMIT_MEMORY_RATIO * measured.memoryLimitBytes);
+  const leafBytes = DEFAULT_PAGE_SIZE + LARGE_LEAF_RECORDS * measured.recordBytes;
+  // A deletion rewrites its leaf, and a neighbor if the two are merged.
+  return Math.max(1, Math.floor(maxBytes / (2 * leafBytes)));
+}
