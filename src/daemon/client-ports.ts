@@ -32,6 +32,7 @@ import { fromSync } from "../io/task.ts";
 import { JsonGateway } from "../net/gateway/gateway.ts";
 import { GrpcMetrics } from "../net/grpc/metrics.ts";
 import type { AccessRules } from "../net/http1/web-requests.ts";
+import { LimitReports } from "../net/limit-reports.ts";
 import { defaultLimits } from "../net/limits.ts";
 import type { PeerMetrics } from "../net/peer/peer-metrics.ts";
 import type { PeerTlsOptions } from "../net/peer/peer-tls.ts";
@@ -193,7 +194,9 @@ export class ClientPorts {
     const { config } = loaded;
     const api = new Api(member, loaded.log, this.bufferBudget);
     const serverInfo = { runtimeVersion: goVersionText(), featureGates: featureGateStates(config) };
+    const limitReports = new LimitReports({ clock, log: loaded.log });
     const grpcMetrics = new GrpcMetrics(api.methods, {
+      limitReports,
       measuresLatency: config.metrics === "extensive",
       outcomes: member.metrics.requests,
     });

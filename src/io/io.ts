@@ -75,7 +75,7 @@ export interface Disk {
   /**
    * Returns the available bytes on the file system that contains `path`, which must exist. With
    * `usesRootReserve`, they include the blocks that are reserved for root if this process is root.
-   * The result is an estimate, because a write can also fail for a quota or for lack of metadata space.
+   * It is an estimate, because a write can also fail for a user's quota or for lack of metadata.
    */
   freeBytes(path: string, usesRootReserve?: boolean): number;
   /** Like `freeBytes`, for the number of files that can be created. Infinity without a limit. */

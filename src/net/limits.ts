@@ -163,18 +163,18 @@ export const MAX_WAITING_CONNECTIONS = 4096;
 export const PREFACE_TIMEOUT_MS = 20_000;
 export const TLS_HANDSHAKE_TIMEOUT_MS = 10_000;
 /**
- * Limits connections waiting for their TLS handshake. Each costs a socket and a few hundred bytes.
- * At about 1,000 handshakes per second, the last client in the queue waits one second.
+ * Limits connections waiting for their TLS handshake. Each costs a socket and its ClientHello. At
+ * about 1,000 handshakes per second, a longer queue would outlast their timeout.
  */
-export const MAX_WAITING_HANDSHAKES = 1024;
+export const MAX_WAITING_HANDSHAKES = 10_000;
 /**
  * Limits handshakes in which the server has responded and is waiting for the client. Each holds
  * 50 KiB. OpenSSL runs as soon as a client replies, so simultaneous replies from all of these
- * clients stall the thread for about 50 ms. During a connection flood, the oldest handshakes are
- * dropped to stay within this limit. Handshakes start about 1 ms apart, so a client still has
- * roughly 100 ms to reply.
+ * clients stall the thread for about 50 ms. Further handshakes wait.
  */
 export const MAX_ACTIVE_HANDSHAKES = 128;
+/** A handshake gives up its place to a waiting one if its client has not replied for this long. */
+export const HANDSHAKE_STALL_MS = 1000;
 /**
  * While requests are being served, TLS handshakes get at most 1/4 of the main thread's time, so a
  * connection flood reduces the time for requests by at most 25%.

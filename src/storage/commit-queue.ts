@@ -688,7 +688,7 @@ export class CommitJob {
     const { store } = this.#options;
     const { file } = store;
     try {
-      // These calls are synchronous, so they follow the writes, which show that the disk is not hung.
+      // These calls block, so they follow the writes, which show that the disk is not hung.
       store.growTo(this.tx.output.pageCount);
       if (this.#options.keepsReserve) store.refillReserve(this.tx.output.pageCount);
     } catch (error) {

@@ -182,6 +182,21 @@ function diskSuite(name: string, makeDisk: () => { disk: Disk; root: string; end
     );
 
     it(
+      "reserves blocks beyond the end of a file, and keeps them when the file is extended",
+      withDisk((disk, root) => {
+        const file = disk.open(`${root}/a`, { mode: "create" });
+        file.writeBlocking(Uint8Array.of(7), 0);
+        assert.ok(file.reserve(0, 1 << 20));
+        assert.equal(file.sizeBytes(), 1);
+        file.truncate(8192);
+        assert.ok(file.allocatedBytes() >= 1 << 20);
+        file.truncate(4096);
+        assert.ok(file.allocatedBytes() < 1 << 20);
+        file.close();
+      }),
+    );
+
+    it(
       "locks a file or a directory",
       withDisk((disk, root) => {
         disk.open(`${root}/a`, { mode: "create" }).close();

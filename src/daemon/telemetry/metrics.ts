@@ -66,6 +66,10 @@ export function grpcServerMetrics(metrics: GrpcMetrics): Metric[] {
         "Total gRPC message bytes sent to clients.",
         metrics.sentBytes,
       ],
+      quorate_transport_limit_hits_total: [
+        "Total client streams and connections that were closed at a limit of the transport.",
+        metrics.limitReports?.transportHits ?? (() => 0),
+      ],
     }),
   ];
 }

@@ -61,7 +61,8 @@ export class JsonGateway {
   constructor(options: JsonGatewayOptions) {
     const { clock, log, budget, methods } = options;
     this.#options = options;
-    this.#context = { clock, log, budget, calls: new Set() };
+    const { limitReports } = options.metrics;
+    this.#context = { clock, log, budget, calls: new Set(), limitReports };
     this.#services = new KeyedSet([...methods.keys()].map((path) => path.split("/")[1]!));
   }
 

@@ -11,6 +11,7 @@ import type { MessageDescriptor } from "../../wire/protobuf/descriptor.ts";
 import type { ResponseSource, ResponseStream } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { containErrors, type ErrorBoundary } from "../grpc/error-boundary.ts";
+import type { LimitReports } from "../limit-reports.ts";
 import { LARGE_RESPONSE_STALL_MS } from "../limits.ts";
 import type { GatewayOutput } from "./http-output.ts";
 
@@ -137,6 +138,7 @@ export interface GatewayContext {
   /** The budget for memory held on behalf of clients. */
   readonly budget: SharedBudget;
   readonly calls: Set<CallInProgress>;
+  readonly limitReports?: LimitReports | undefined;
 }
 
 /** Receives a chunk of a message's JSON. */
@@ -224,8 +226,11 @@ export class LargeMessageConverter implements ResponseStream {
   #watchForStall(): void {
     const { clock } = this.#context;
     this.#stallTimer = clock.after(LARGE_RESPONSE_STALL_MS, () => {
-      if (clock.monotonicMs() - this.#lastChunkMs >= LARGE_RESPONSE_STALL_MS) this.abort();
-      else this.#watchForStall();
+      if (clock.monotonicMs() - this.#lastChunkMs < LARGE_RESPONSE_STALL_MS) this.#watchForStall();
+      else {
+        this.#context.limitReports?.recordTransport("stall");
+        this.abort();
+      }
     });
   }
 }

@@ -390,6 +390,9 @@ export class GrpcCall implements UnaryCall, StreamCall, ResponseStream, StreamSi
   }
 
   #sendErrorStatus(error: RpcError): void {
+    const { methods, limitReports } = this.#context.metrics;
+    limitReports?.recordError(methods[this.#route.index]!.method, error);
+    if (error === requestStalled) limitReports?.recordTransport("stall");
     this.#countCall(error.code);
     const stream = this.#stream;
     const status = statusFields(error);

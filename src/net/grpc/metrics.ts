@@ -10,6 +10,7 @@ import {
 } from "../../wire/request-outcomes.ts";
 import type { MethodTable } from "../../wire/rpc.ts";
 import { Code, type RpcError } from "../../wire/status.ts";
+import type { LimitReports } from "../limit-reports.ts";
 
 export const CODE_COUNT = 17;
 /** In seconds. The default buckets of Go's Prometheus client. */
@@ -25,6 +26,7 @@ interface MethodName {
 interface GrpcMetricsOptions {
   readonly measuresLatency?: boolean;
   readonly outcomes?: RequestOutcomes;
+  readonly limitReports?: LimitReports;
 }
 
 const TYPES = {
@@ -51,8 +53,12 @@ export class GrpcMetrics {
   readonly handlingSeconds: readonly Histogram[] | null = null;
   /** By method. Undefined for a method whose requests do not affect the health status. */
   readonly outcomes: readonly (RequestCounter | undefined)[];
+  readonly limitReports: LimitReports | undefined;
 
-  constructor(table: MethodTable, { measuresLatency = false, outcomes }: GrpcMetricsOptions = {}) {
+  constructor(
+    table: MethodTable,
+    { measuresLatency = false, outcomes, limitReports }: GrpcMetricsOptions = {},
+  ) {
     const methods = Array.from(table, ([path, { kind }]): MethodName => {
       const slash = path.lastIndexOf("/");
       return { service: path.slice(1, slash), method: path.slice(slash + 1), type: TYPES[kind] };
@@ -67,6 +73,7 @@ export class GrpcMetrics {
       );
     }
     this.methods = methods;
+    this.limitReports = limitReports;
     this.outcomes = [...table.keys()].map((path) => outcomes?.counterFor(path));
     this.started = new Float64Array(methods.length);
     this.handled = new Float64Array(methods.length * CODE_COUNT);
@@ -116,6 +123,8 @@ export class GatewayCallMetrics {
     const outcomes = this.#metrics.outcomes[this.#index];
     if (endedByMethod) outcomes?.recordResponse(error, this.#waitingSince);
     else outcomes?.recordAbandoned(this.#waitingSince);
+    if (error !== null)
+      this.#metrics.limitReports?.recordError(this.#metrics.methods[this.#index]!.method, error);
     const code = error?.code ?? Code.OK;
     this.#metrics.handled[this.#index * CODE_COUNT + code]!++;
     const seconds = (this.#nowMs() - this.#beganMs) / 1000;

@@ -14,6 +14,7 @@ import type { JobQueue } from "../../io/job-queue.ts";
 import type { Evictable, MemoryAccount, SharedBudget } from "../../io/shared-budget.ts";
 import { stallMeter } from "../../io/stall-meter.ts";
 import { ClientInfo } from "../../wire/rpc.ts";
+import type { LimitReports, TransportLimit } from "../limit-reports.ts";
 import { LINGER_MS } from "../limits.ts";
 import { clientNameOf, clientNetworkOf, remoteAddressOf } from "../remote-address.ts";
 import {
@@ -68,6 +69,7 @@ export interface Http1Owner {
   readonly inputJobs: JobQueue;
   /** The budget for memory held on behalf of clients. */
   readonly budget: SharedBudget;
+  readonly limitReports?: LimitReports | undefined;
   serve(exchange: Http1Exchange): void;
   onClosed(connection: Http1Connection): void;
 }
@@ -196,7 +198,10 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     if ((queuedBytes === 0 && !isPipelineFull) || acceptedBytes !== this.#kernelAcceptedBytes) {
       this.#kernelAcceptedBytes = acceptedBytes;
       this.#lastProgressMs = nowMs;
-    } else if (nowMs - this.#lastProgressMs >= stallMs) this.socket.destroy();
+    } else if (nowMs - this.#lastProgressMs >= stallMs) {
+      this.#report("stall");
+      this.socket.destroy();
+    }
     if (this.#exchange !== null) return;
     if (this.#reader.isInHead && !this.#hasHeadDeadline) {
       this.#hasHeadDeadline = true;
@@ -342,8 +347,14 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     }
   }
 
+  #report(limit: TransportLimit): void {
+    this.#owner.limitReports?.recordTransport(limit, { "remote-addr": this.socket.remoteAddress });
+  }
+
   /** Rejects a malformed request with Go's response text. */
   #reject({ status, message }: HttpParseError): void {
+    if (status === 408) this.#report("stall");
+    else if (status === 431) this.#report("headers");
     if (this.#exchange === null || !this.#exchange.hasResponseBegun) {
       const reason = status === 400 ? `: ${message}` : "";
       const text = `${status} ${httpStatusText(status)}${reason}`;

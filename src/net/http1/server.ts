@@ -4,6 +4,7 @@ import type { Socket } from "node:net";
 import type { Clock } from "../../io/io.ts";
 import { JobQueue } from "../../io/job-queue.ts";
 import type { SharedBudget } from "../../io/shared-budget.ts";
+import type { LimitReports } from "../limit-reports.ts";
 import { WRITE_STALL_MS } from "../limits.ts";
 import {
   Http1Connection,
@@ -30,6 +31,7 @@ export class Http1Server implements Http1Owner {
   readonly budget: SharedBudget;
   readonly serve: (exchange: Http1Exchange) => void;
   readonly connections: Set<Http1Connection> = new Set();
+  limitReports: LimitReports | undefined;
 
   constructor(
     clock: Pick<Clock, "setImmediate" | "jobs" | "monotonicMs">,

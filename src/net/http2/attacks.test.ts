@@ -465,3 +465,8 @@ test("bytes that are not frames end the connection", async () => {
     assert.ok((await client.goAwayCode()) > 0, bytes.toString("hex", 0, 20));
   }
 });
+
+test("the limits that the tests above have reached are counted", () => {
+  for (const limit of ["connections", "streams", "flood", "headers", "stall"])
+    assert.ok(target.limitReports.transportHits.with(limit).value > 0, limit);
+});

@@ -19,6 +19,7 @@ import { writeUint32 } from "../../base/big-endian.ts";
 import type { Evictable, MemoryAccount } from "../../io/shared-budget.ts";
 import { stallMeter } from "../../io/stall-meter.ts";
 import { ClientInfo } from "../../wire/rpc.ts";
+import type { TransportLimit } from "../limit-reports.ts";
 import {
   CONNECTION_WINDOW_BYTES,
   DRAIN_PING_TIMEOUT_MS,
@@ -296,6 +297,7 @@ export class Http2Connection implements SenderOwner, OpenStreamsOwner, PingListe
     this.#receiver.sweep(nowMs);
     const ageMs = nowMs - this.#openedMs;
     if (!this.#receiver.hasPeerSettings && ageMs >= PREFACE_TIMEOUT_MS) {
+      this.#report("stall");
       this.destroy();
       return;
     }
@@ -311,8 +313,16 @@ export class Http2Connection implements SenderOwner, OpenStreamsOwner, PingListe
       this.#acceptedBytes = acceptedBytes;
       this.#lastProgressMs = nowMs;
     } else if (nowMs - this.#lastProgressMs >= WRITE_STALL_MS) {
+      this.#report("stall");
       this.destroy();
     }
+  }
+
+  #report(limit: TransportLimit, reason?: string): void {
+    this.#context.limitReports?.recordTransport(limit, {
+      "remote-addr": this.remoteAddress,
+      reason,
+    });
   }
 
   #onPhaseTimeout(): void {
@@ -338,6 +348,8 @@ export class Http2Connection implements SenderOwner, OpenStreamsOwner, PingListe
       reason: error.message,
     });
     this.#context.goAwayCounts[error.code]!++;
+    if (error.code === ErrorCode.EnhanceYourCalm) this.#report("flood", error.message);
+    else if (error.code === ErrorCode.SettingsTimeout) this.#report("stall", error.message);
     this.#sendGoAway(this.#receiver.lastStreamId, error.code, error.message);
     this.#linger();
   }

@@ -14,6 +14,7 @@ import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import type { JobQueue } from "../../io/job-queue.ts";
 import type { SharedBudget } from "../../io/shared-budget.ts";
+import type { LimitReports } from "../limit-reports.ts";
 import {
   CONNECTION_WINDOW_BYTES,
   HEADER_ALLOWANCE_BYTES,
@@ -273,9 +274,11 @@ export class Http2Receiver {
       this.#streams.size >= this.maxStreams ||
       this.#sender.isOverloaded
     ) {
+      if (this.acceptsStreams) this.#context.limitReports?.recordTransport("streams");
       this.#failStream(streamId, ErrorCode.RefusedStream);
       return;
     }
+    if (head.isTooLarge) this.#context.limitReports?.recordTransport("headers");
     if (!head.isTooLarge && !head.isWellFormedRequest()) {
       this.#failStream(streamId, ErrorCode.ProtocolError);
       return;
@@ -452,6 +455,7 @@ export interface Http2Context {
   readonly responses: ResponseScheduler;
   /** The number of GOAWAY frames with an error, indexed by error code. */
   readonly goAwayCounts: Float64Array;
+  readonly limitReports?: LimitReports | undefined;
   /** Handles a new request; `head` is valid only during the call. */
   open(stream: Http2Stream, head: RequestHead): StreamSink;
 }

@@ -18,6 +18,7 @@ import { Fifo } from "../../base/fifo.ts";
 import type { Clock } from "../../io/io.ts";
 import { MAX_SLICE_MS } from "../../io/job-queue.ts";
 import { stallMeter } from "../../io/stall-meter.ts";
+import type { LimitReports } from "../limit-reports.ts";
 import {
   LARGE_RESPONSE_BACKLOG_BYTES,
   LARGE_RESPONSE_BATCH_BYTES,
@@ -87,9 +88,11 @@ export class ResponseScheduler {
   }
 
   /** Resets the streams that have produced no chunk for too long. Called about once a second. */
-  sweep(nowMs: number): void {
+  sweep(nowMs: number, reports?: LimitReports): void {
     for (const [stream, lastChunkMs] of this.#lastChunkMs) {
-      if (nowMs - lastChunkMs >= LARGE_RESPONSE_STALL_MS) stream.reset(ErrorCode.Cancel);
+      if (nowMs - lastChunkMs < LARGE_RESPONSE_STALL_MS) continue;
+      reports?.recordTransport("stall");
+      stream.reset(ErrorCode.Cancel);
     }
   }
 

@@ -145,7 +145,10 @@ export class ClientServer {
     });
     const budget = options.budget ?? new SharedBudget(clock, limits.maxHeldBytes);
     this.#http1 = new Http1Server(clock, budget, (exchange) => this.#web.handle(exchange));
+    const { limitReports } = grpcMetrics;
+    this.#http1.limitReports = limitReports;
     this.#context = {
+      limitReports,
       clock,
       log,
       limits,
@@ -305,6 +308,9 @@ export class ClientServer {
       // Drop the newest connection of the network that has the most connections. In a tie, this
       // socket's network loses.
       const newest = this.#sockets.evictNewest(network)!;
+      this.#context.limitReports?.recordTransport("connections", {
+        "remote-addr": newest.remoteAddress,
+      });
       newest.destroy();
       if (newest === socket) return;
     }
@@ -412,7 +418,7 @@ export class ClientServer {
     const isSweep = ++this.#ticks % TICKS_PER_SWEEP === 0;
     for (const connection of this.#connections) connection.tick(nowMs, isSweep);
     if (isSweep) {
-      this.#context.responses.sweep(nowMs);
+      this.#context.responses.sweep(nowMs, this.#context.limitReports);
       this.#http1.sweep(nowMs);
       for (const [socket, untilMs] of this.#sniffDeadlines) if (nowMs >= untilMs) socket.destroy();
     }

@@ -44,12 +44,28 @@ test("one handshake starts per iteration, round-robin by address", async () => {
   harness.queue.markReady(harness.add("b1", "10.0.0.2"));
   const silent = harness.add("silent");
   assert.deepEqual([await harness.runIteration(), await harness.runIteration()], [["a1"], ["b1"]]);
-  // The limit of two active handshakes is reached, so the busiest address loses its oldest one.
+  // The limit of two active handshakes is reached, and neither has stalled yet.
+  harness.clock.advance(999);
+  assert.deepEqual(await harness.runIteration(), []);
+  harness.clock.advance(1);
   assert.deepEqual(await harness.runIteration(), ["a1: too many handshakes", "a2"]);
   assert.deepEqual(await harness.runIteration(), []);
   harness.queue.markReady(silent);
   harness.queue.done(silent);
   assert.deepEqual(await harness.runIteration(), []);
+});
+
+test("clients with a long round trip wait for one another instead of being evicted", async () => {
+  const harness = new QueueHarness();
+  const handshakes = ["a", "b", "c", "d"].map((name) => harness.add(name));
+  for (const handshake of handshakes) harness.queue.markReady(handshake);
+  const events: string[] = [];
+  for (const handshake of handshakes) {
+    for (let count = 0; count < 3; count++) events.push(...(await harness.runIteration()));
+    harness.clock.advance(400);
+    harness.queue.done(handshake);
+  }
+  assert.deepEqual(events, ["a", "b", "c", "d"]);
 });
 
 test("newer connections overtake a client only while the queue is long", async () => {

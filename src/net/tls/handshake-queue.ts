@@ -12,7 +12,7 @@
 // had expired. A long queue is LIFO, because an overloaded member would otherwise only serve
 // clients that have already timed out, and its peers could not connect for minutes. When the queue
 // is full, it evicts the oldest handshake of the address with the most handshakes, so a flood from
-// one host does not lock out the others.
+// one host does not lock out the others. A handshake in progress is evicted only if it has stalled.
 
 import type { Socket } from "node:net";
 import { FairQueue } from "../../base/fair-queue.ts";
@@ -20,7 +20,9 @@ import { Counter } from "../../base/metrics.ts";
 import type { Clock, Timer } from "../../io/io.ts";
 import { stallMeter } from "../../io/stall-meter.ts";
 import {
+  defaultLimits,
   HANDSHAKE_CPU_DIVISOR,
+  HANDSHAKE_STALL_MS,
   MAX_ACTIVE_HANDSHAKES,
   MAX_WAITING_HANDSHAKES,
   TLS_HANDSHAKE_TIMEOUT_MS,
@@ -68,7 +70,10 @@ export class HandshakeQueue {
   readonly #waiting = new FairQueue<Handshake>();
   /** Waiting handshakes whose ClientHello has arrived. */
   readonly #ready = new FairQueue<Handshake>();
-  readonly #active = new FairQueue<Handshake>();
+  /** When each handshake in progress began, oldest first. */
+  readonly #active = new Map<Handshake, number>();
+  /** Set while the queue waits for a handshake in progress to end or stall. */
+  #stallTimer: Timer | undefined;
   /** All handshakes in arrival order, which is also deadline order. */
   readonly #all = new Set<Handshake>();
   #isScheduled = false;
@@ -79,7 +84,7 @@ export class HandshakeQueue {
   constructor(
     clock: Clock,
     limits: { readonly waiting: number; readonly active: number } = {
-      waiting: MAX_WAITING_HANDSHAKES,
+      waiting: Math.min(MAX_WAITING_HANDSHAKES, defaultLimits.maxConnections),
       active: MAX_ACTIVE_HANDSHAKES,
     },
     busySeconds: () => number = () => stallMeter.stepSeconds.sum,
@@ -101,7 +106,7 @@ export class HandshakeQueue {
       steps,
       deadlineMs,
     };
-    if (this.#waiting.size >= this.#limits.waiting) this.#evictFrom(this.#waiting);
+    if (this.#waiting.size >= this.#limits.waiting) this.#evict(this.#waiting.evictOldest()!);
     this.#waiting.add(handshake.network, handshake);
     this.#all.add(handshake);
     this.#startSweep();
@@ -121,7 +126,7 @@ export class HandshakeQueue {
     const { network } = handshake;
     this.#waiting.delete(network, handshake);
     this.#ready.delete(network, handshake);
-    this.#active.delete(network, handshake);
+    if (this.#active.delete(handshake)) this.#schedule();
   }
 
   #schedule(): void {
@@ -130,7 +135,22 @@ export class HandshakeQueue {
     this.#clock.setImmediate(() => this.#beginNext());
   }
 
+  /** Reports whether another handshake may begin. If not, the queue resumes once one may. */
+  #makeRoom(): boolean {
+    this.#stallTimer?.cancel();
+    if (this.#ready.size === 0 || this.#active.size < this.#limits.active) return true;
+    const [oldest, beganMs] = this.#active.entries().next().value!;
+    const leftMs = beganMs + HANDSHAKE_STALL_MS - this.#clock.monotonicMs();
+    if (leftMs <= 0) this.#evict(oldest);
+    else this.#stallTimer = this.#clock.after(leftMs, () => this.#schedule());
+    return leftMs <= 0;
+  }
+
   #beginNext(): void {
+    if (!this.#makeRoom()) {
+      this.#isScheduled = false;
+      return;
+    }
     const isOverloaded = this.#ready.size > MAX_FIFO_HANDSHAKES;
     const handshake = isOverloaded ? this.#ready.popNewest() : this.#ready.popOldest();
     if (handshake === undefined) {
@@ -138,8 +158,7 @@ export class HandshakeQueue {
       return;
     }
     this.#waiting.delete(handshake.network, handshake);
-    if (this.#active.size >= this.#limits.active) this.#evictFrom(this.#active);
-    this.#active.add(handshake.network, handshake);
+    this.#active.set(handshake, this.#clock.monotonicMs());
     // A pause of N - 1 times the handshake's duration limits handshakes to 1/N of the time.
     const pauseFactor = this.#isBusy() ? HANDSHAKE_CPU_DIVISOR - 1 : 0;
     const beganMs = this.#clock.monotonicMs();
@@ -165,9 +184,7 @@ export class HandshakeQueue {
     return busyMs > (this.#clock.monotonicMs() - this.#lastHandshake.atMs) * BUSY_UTILIZATION;
   }
 
-  #evictFrom(queue: FairQueue<Handshake>): void {
-    const handshake = queue.evictOldest();
-    if (handshake === undefined) return;
+  #evict(handshake: Handshake): void {
     this.evicted.add();
     this.#reject(handshake, "too many handshakes");
   }

@@ -92,6 +92,14 @@ class Fixture {
     return Buffer.concat(this.entries).toString("latin1").match(/<\w+>/g) ?? [];
   }
 
+  /** Also uses up the small writes' minimum rate, with a write that is not recorded. */
+  exceedHistoryBudget(pressure: number): void {
+    this.budget.pressure = pressure;
+    this.flowControl.minBytesPerMs = 0.001;
+    this.write(Put, "", { settle() {}, fail() {} });
+    this.entries.length = 0;
+  }
+
   pass(ms: number): void {
     for (let passed = 0; passed < ms; passed += 5) {
       this.clock.advance(5);
@@ -114,9 +122,9 @@ test("with a large apply backlog, only requests that free space are admitted", (
 test("writes that wait for a leader or for space count as uncommitted until they fail", () => {
   for (const waitsFor of ["leader", "space"]) {
     const fixture = new Fixture();
-    fixture.raft.uncommittedBytes = MAX_UNCOMMITTED_BYTES - 1000;
     if (waitsFor === "leader") fixture.raft.lead = 0n;
-    else fixture.budget.pressure = 2;
+    else fixture.exceedHistoryBudget(2);
+    fixture.raft.uncommittedBytes = MAX_UNCOMMITTED_BYTES - 1000;
     const put = () => fixture.write(Put, "v".repeat(600));
     assert.deepEqual([put(), put()], [undefined, TOO_MANY], waitsFor);
     fixture.pass(10_000);
@@ -144,7 +152,7 @@ test("writes wait for space in arrival order, and only deletes overtake them", (
   const fixture = new Fixture();
   const waiter = fixture.waiter();
   const arrivedAtMs = fixture.clock.monotonicMs();
-  fixture.budget.pressure = 1.1;
+  fixture.exceedHistoryBudget(1.1);
   fixture.write(Put, "<large>".padEnd(1000), waiter);
   fixture.write(Put, "<small>");
   fixture.write(DeleteRange, "<delete>");
@@ -159,16 +167,16 @@ test("writes wait for space in arrival order, and only deletes overtake them", (
 
 test("a write that waits for space is proposed after three seconds, or fails when the member stops", () => {
   const fixture = new Fixture();
-  fixture.budget.pressure = 5;
-  fixture.write(Put);
+  fixture.exceedHistoryBudget(5);
+  for (let n = 0; n < 10; n++) fixture.write(Put);
   fixture.pass(2900);
+  assert.equal(fixture.entries.length, 2, "the minimum rate lets one write pass each second");
   fixture.write(Put);
-  assert.equal(fixture.entries.length, 0);
   fixture.pass(200);
   fixture.tasks.cancel();
   assert.deepEqual(fixture.errors, [Errors.Stopped]);
   assert.equal(fixture.write(DeleteRange), Errors.Stopped);
-  assert.equal(fixture.entries.length, 1);
+  assert.equal(fixture.entries.length, 10);
 });
 
 test("flow control delays the writes beyond the minimum rate by the cube of the slowdown", () => {

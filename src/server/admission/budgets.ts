@@ -6,7 +6,7 @@
 //
 //   quota    what keeps the pages in use below 90% of the quota, because etcd members and etcd's
 //            alerts compare the file with the quota
-//   disk     half of what the disk could hold, or nearly all of it if the operator has set a retention
+//   disk     40% of what the disk could hold, or nearly all of it if a retention is set
 //   memory   what the key index can hold (memory-admission.ts)
 //
 // Auto-maintenance compacts before history reaches its budget (maintenance/policy.ts).
@@ -39,10 +39,15 @@ const PAGE_FACTOR = 2;
  */
 const LARGE_LEAF_RECORDS = 4;
 /**
- * A disk is about to run out if it has less space than this many WAL segments, which is 256 MB.
- * @fixed The WAL takes a whole segment at a time, and keeps growing while a compaction runs.
+ * The share of the history that a disk could hold which it keeps without a retention. Three times
+ * the history's size then stays free, for a second database and a longer WAL.
  */
-const LOW_DISK_SEGMENTS = 4;
+const COMFORTABLE_DISK_RATIO = 0.4;
+/**
+ * A disk is about to run out if it has less space than this many WAL segments, which is 320 MB.
+ * @atLeast 4 A follower that catches up needs that much until its WAL and history are trimmed.
+ */
+const LOW_DISK_SEGMENTS = 5;
 /** The fraction of a segment that puts must leave in the WAL, for about 10,000 deletes. */
 const LOG_RESERVE_RATIO = 1 / 64;
 /** The fraction of the memory limit that the pages of a compaction's commit may take. */
@@ -81,8 +86,8 @@ export interface DiskBudgets {
   readonly isTight: boolean;
   /** True if only shrinking the file can refill the reserve. */
   readonly isReserveShort: boolean;
-  /** True if the WAL has a disk of its own that is full, so that compacting would not help. */
-  readonly isWalDiskFull: boolean;
+  /** True if compacting and shrinking would not free much space either. */
+  readonly isFull: boolean;
 }
 
 export function diskBudgets(disk: DiskMeasurements): DiskBudgets {
@@ -98,7 +103,8 @@ export function diskBudgets(disk: DiskMeasurements): DiskBudgets {
   const walHeadroomBytes = disk.walReserveBytes + walShareBytes - LOG_RESERVE_RATIO * segmentBytes;
   const roomBytes = tailForPutsBytes + freeBytes + disk.freePageBytes;
   const capacityBytes = disk.historyBytes + roomBytes / PAGE_FACTOR;
-  const comfortableHistoryBytes = Math.max(1, capacityBytes / 2);
+  const comfortableHistoryBytes = Math.max(1, COMFORTABLE_DISK_RATIO * capacityBytes);
+  const reclaimableBytes = freeBytes + disk.freePageBytes + disk.historyBytes;
   const marginBytes = (LOW_DISK_SEGMENTS * segmentBytes) / PAGE_FACTOR;
   return {
     commitBytes: tailBytes + freeBytes,
@@ -107,7 +113,8 @@ export function diskBudgets(disk: DiskMeasurements): DiskBudgets {
     maxHistoryBytes: Math.max(comfortableHistoryBytes, capacityBytes - marginBytes),
     isTight: freeBytes < segmentBytes + disk.fileBytes,
     isReserveShort: disk.reserveBytes + freeBytes < RESERVE_BYTES,
-    isWalDiskFull: hasSeparateWal && disk.walFreeBytes < segmentBytes,
+    isFull:
+      Math.min(reclaimableBytes, hasSeparateWal ? disk.walFreeBytes : Infinity) < 2 * segmentBytes,
   };
 }
 

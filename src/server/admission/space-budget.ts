@@ -60,7 +60,7 @@ const UNMEASURED: DiskBudgets = {
   maxHistoryBytes: Infinity,
   isTight: false,
   isReserveShort: false,
-  isWalDiskFull: false,
+  isFull: false,
 };
 
 /** What the peers have reported about their space. Implemented by cluster/peer-status.ts. */
@@ -213,9 +213,8 @@ export class SpaceBudget {
     if (error !== null && !this.#needsNewRevision) return this.#temporary;
     if (state.quota.countsFile || entryBytes <= this.#headroomBytes) return undefined;
     if (requestCostBytes(field, bytes, start, end) === 0) return undefined;
-    // Disks that could hold this much history are only filled with history and writes in flight.
-    const isTemporary =
-      this.#quorum.historyBytes >= this.#segmentBytes && !this.#disk.isWalDiskFull;
+    // Disks that could hold a segment of history are filled only by history and writes in flight.
+    const isTemporary = this.#quorum.historyBytes >= this.#segmentBytes && !this.#disk.isFull;
     return isTemporary ? this.#temporary : FULL_DISK;
   }
 
@@ -254,7 +253,7 @@ export class SpaceBudget {
     });
   }
 
-  /** What the quorum's disks can take beyond the writes that were admitted since the measurement. */
+  /** What the quorum's disks can take beyond the writes admitted since the measurement. */
   get #headroomBytes(): number {
     const { backend, proposals } = this.#deps;
     const { headroomBytes, measuredAtBytes } = this.#quorum;

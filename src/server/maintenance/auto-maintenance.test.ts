@@ -12,6 +12,7 @@ import { setLimits } from "../../../test/support/limits.ts";
 import { PeerError } from "../../io/peer-error.ts";
 import { RESERVE_BYTES } from "../../storage/store.ts";
 import { encodePutRequest } from "../../wire/generated/messages/rpc-kv.ts";
+import { encodeLeaseGrantRequest } from "../../wire/generated/messages/rpc-lease.ts";
 import { encodeCompactionRequest } from "../../wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../../wire/generated/services.ts";
 import { diskFull } from "../admission/space-budget.ts";
@@ -226,7 +227,7 @@ test("a follower cuts a retention short only when its own disk is about to run o
   const cluster = start(3, options);
   const { mvcc } = cluster.member(1);
   write(cluster, 12);
-  cluster.diskOf(3).fill(18 * QUOTA_BYTES);
+  cluster.diskOf(3).fill(22 * QUOTA_BYTES);
   cluster.world.runFor(MINUTE_MS);
   assert.equal(mvcc.compactRevision, -1);
   while (mvcc.compactRevision < 0) write(cluster, 0.01);
@@ -277,6 +278,42 @@ test("small writes do not wait for history that is over its budget, but a flood 
   const flood = Array.from({ length: 500 }, () => put(1000));
   cluster.world.runFor(200);
   assert.ok(flood.filter(({ isDone }) => isDone).length < 300, "the flood was not delayed");
+});
+
+test("a compaction's commits stay small while memory is exhausted", () => {
+  const cluster = start(1, { quotaBackendBytes: 100 * QUOTA_BYTES, memoryBytes: 8 * QUOTA_BYTES });
+  const member = cluster.member(1);
+  cluster.putMany(member, 2000, "/k/");
+  cluster.world.runFor(1000);
+  cluster.delete(member, "/k/", "/k0");
+  write(cluster, 0.01);
+  Object.defineProperty(member.memory, "needsCompaction", { get: () => true });
+  const { compaction } = member.state;
+  const commitCounts = [0];
+  const recordCommit = (): void => {
+    commitCounts.push(compaction.deletedTotal);
+    member.backend.atNextCut(recordCommit);
+  };
+  member.backend.atNextCut(recordCommit);
+  const request = encodeCompactionRequest({ revision: member.mvcc.currentRevision });
+  cluster.api(1).call(Paths.KV.Compact, request);
+  cluster.world.runFor(10_000);
+  assert.equal(commitCounts.at(-1), 4000);
+  // Each deletion can rewrite two pages, and an eighth of the memory holds 244 pages.
+  assert.ok(commitCounts.every((count, at) => count - (commitCounts[at - 1] ?? 0) <= 122));
+});
+
+test("leases without keys are granted while memory is free", () => {
+  const usage = { usedBytes: 1e6, limitBytes: 4e6, heapUsedBytes: 0, heapLimitBytes: 4e6 };
+  const memory = { read: () => usage, collectGarbage() {} };
+  const cluster = TestCluster.started({ size: 1, depsFor: () => ({ memory }) });
+  const request = encodeLeaseGrantRequest({ ttl: 3600 });
+  const calls = Array.from({ length: 2000 }, () => {
+    cluster.world.runFor(1);
+    return cluster.api(1).call(Paths.Lease.LeaseGrant, request);
+  });
+  cluster.world.runFor(1000);
+  assert.ok(calls.every(({ response }) => response !== undefined));
 });
 
 test("automatic shrinking keeps disk space in reserve, and a client's defrag releases it briefly", () => {

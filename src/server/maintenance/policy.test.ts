@@ -31,6 +31,11 @@ const CASES: [string, Partial<PolicyInputs>, string][] = [
   ["hardly any history", { liveBytes: 60, historyBytes: 1 }, ""],
   ["history that fills its pages poorly", { historyBytes: 32, inUseBytes: 82 }, "expire"],
   ["half of the disk", { historyBytes: 6, budget: { kind: "disk", maxBytes: 20 } }, "expire"],
+  ["just below 90% of the budget", { historyBytes: 80.9 }, "expire"],
+  ["at 90% of the budget", { historyBytes: 81 }, "evict"],
+  ["just below the budget, on a follower", { historyBytes: 89.9, role: "follower" }, ""],
+  ["just below 1.5 times the pages in use", { fileBytes: 14.9 }, ""],
+  ["a file just below 80% of the quota", { liveBytes: 70, fileBytes: 79.9 }, ""],
   ["near the quota", { historyBytes: 82 }, "evict"],
   ["near the quota, with much live data", { liveBytes: 89, historyBytes: 10 }, "evict"],
   ["near the quota, on a follower", { historyBytes: 82, role: "follower" }, ""],
@@ -54,6 +59,19 @@ for (const [name, given, expected] of CASES) {
     assert.equal(due.map((rule) => rule.name).join(), expected);
   });
 }
+
+test("a reserve that cannot be refilled makes the file shrink for 1 MiB, even during a backoff", () => {
+  const shrink = RULES.find(({ name }) => name === "shrink")!;
+  const full = { quotaBytes: 8e9, liveBytes: 1e9, fileBytes: 1e9, isReserveShort: true };
+  const freed = (bytes: number) => inputsOf({ ...full, inUseBytes: 1e9 - bytes });
+  for (const [bytes, isDue] of [
+    [2 ** 20 - 1, false],
+    [2 ** 20, true],
+  ] as const) {
+    assert.equal(shrink.evaluate(freed(bytes)) !== undefined, isDue);
+    assert.equal(shrink.endsBackoff!(freed(0), freed(bytes)), isDue);
+  }
+});
 
 test("an eviction takes a third of the history, and never more than half", () => {
   assert.equal(bytesToEvict(inputsOf({ historyBytes: 81 })), 27);

@@ -1,8 +1,8 @@
 // The auto-maintenance policy: pure functions from measurements to actions. It is derived from the
 // guarantee in docs/guides/database-space.md, which test/simulation/space/ checks.
 //
-//   expire    Above half of the tightest budget, compact the history that no client needs.
-//   evict     Near that budget, compact the oldest history, needed or not, but at most half of it.
+//   expire    Above half of the quota or a tighter budget, compact history that no client needs.
+//   evict     Near the tightest budget, compact up to half of the history, needed or not.
 //   shrink    Truncate the file's free pages, unless writes would soon refill them.
 //   repack    If that is not enough, also merge the pages that compactions have left partly empty.
 //   disarm    Clear NOSPACE once live data fits again.
@@ -146,7 +146,8 @@ function reasonToEvict(inputs: PolicyInputs): string | undefined {
 function reasonToExpire(inputs: PolicyInputs): string | undefined {
   const { liveBytes, historyBytes, budget, quotaBytes, inUseBytes } = inputs;
   if (inputs.role !== "leader" || !inputs.canCompact || reasonToEvict(inputs)) return undefined;
-  const limitBytes = Math.min(quotaBytes, liveBytes + budget.maxBytes);
+  const limitBytes =
+    budget.kind === "quota" ? quotaBytes : Math.min(quotaBytes, liveBytes + budget.maxBytes);
   const isHigh =
     liveBytes + historyBytes >= EXPIRY_WATERMARK * limitBytes ||
     inUseBytes >= FILE_WATERMARK * quotaBytes;

@@ -27,9 +27,9 @@
 // A node has the size and checksum of its record (both 0 for a tombstone), so that compaction can
 // delete the record without reading it.
 //
-// Nodes are allocated in segments, always from the lowest one with space. Compaction frees the oldest
-// revisions, so the higher segments drain after a burst. An empty segment is released, because keys
-// and leases could not use its memory.
+// Nodes are allocated in segments, always from the lowest one with space. Compaction frees the
+// oldest revisions, so the higher segments drain after a burst. An empty segment is released,
+// because keys and leases could not use its memory.
 //
 // As in etcd, lookups walk from newest to oldest, because most reads are for recent revisions.
 // Results are returned in the `found*` fields to avoid allocating.
@@ -126,8 +126,8 @@ export class KeyHistory {
   /** The number of node segments that `takeNodes` has removed. */
   #takenSegmentCount = 0;
   /**
-   * The first node of the list that was released last, or 0. Its `size` word points to the list that
-   * was released before it, so the released lists form a stack that needs no memory of its own.
+   * The first node of the list that was released last, or 0. Its `size` word points to the list
+   * that was released before it, so these lists form a stack that needs no memory of its own.
    */
   #releasedList = 0;
 

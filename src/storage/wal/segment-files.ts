@@ -90,7 +90,8 @@ export class SegmentFiles {
    * segment does not count, because the write that fills this one extends it.
    */
   get reservedBytes(): number {
-    return Math.max(0, this.#file.allocatedBytes() - this.#offset);
+    // A recycled file can be longer than a segment, but the WAL rotates at the same offset.
+    return Math.max(0, Math.min(this.#file.allocatedBytes(), this.#segmentBytes) - this.#offset);
   }
 
   /** Writes after the last record. Call `advance` on success. */

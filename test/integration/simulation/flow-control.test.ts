@@ -147,6 +147,7 @@ test("a follower applies entries no faster than it compacts, and catches up afte
   }
   const revision = leader.mvcc.currentRevision;
   assert.ok(follower.mvcc.currentRevision < revision - 100);
+  assert.ok(follower.compactor.metrics.applyPauseSeconds.value > 1);
   Reflect.deleteProperty(follower.state.compaction, "step");
   assert.ok(cluster.until(() => follower.mvcc.currentRevision >= revision));
 });
@@ -165,6 +166,17 @@ test("a follower's history does not outgrow its memory budget during a compactio
   const revision = leader.mvcc.currentRevision;
   Reflect.deleteProperty(follower.state.compaction, "step");
   assert.ok(cluster.until(() => mvcc.currentRevision >= revision));
+});
+
+test("a leader whose compaction is behind delays writes, and never pauses applying", () => {
+  const load = new Load(1);
+  const { leader } = load;
+  load.run(2);
+  leader.memory.maxHistoryBytes = 1000;
+  load.limitDeletions(leader, 1);
+  load.run(3);
+  assert.ok(leader.writeQueue.waitedSeconds.value > 0);
+  assert.equal(leader.compactor.metrics.applyPauseSeconds.value, 0);
 });
 
 test("a slow WAL is not apply lag", () => {

@@ -14,6 +14,7 @@ import {
   minLeaseTtlSeconds,
 } from "../../../src/server/options.ts";
 import { WAL_RESERVE_BYTES } from "../../../src/storage/disk-space.ts";
+import { RESERVE_BYTES } from "../../../src/storage/store.ts";
 import { memberOptions } from "../member-options.ts";
 import { urlOf } from "../sim-network.ts";
 import { SimWorld } from "../world.ts";
@@ -51,6 +52,9 @@ class ProcessExit extends Error {
   }
 }
 
+/** Covers the refill of the reserve, the next measurement, and the report to the peers. */
+const FULL_DISK_MEMORY_MS = 35_000;
+
 export class SimCluster implements NodeObserver {
   readonly plan: Plan;
   readonly world: SimWorld;
@@ -65,6 +69,7 @@ export class SimCluster implements NodeObserver {
   readonly placement: PlacementOracle = new PlacementOracle(this);
   /** Called when a process has opened its data directory, before it does anything else. */
   onStarted: ((node: SimNode) => void) | undefined;
+  #diskFullUntilMs = 0;
   /** Nodes with injected disk faults. Only their processes are allowed to exit. */
   readonly faultyDisks: Set<SimNode> = new Set();
   /** The node whose database the nemesis has corrupted. No other node may be quarantined. */
@@ -228,10 +233,24 @@ export class SimCluster implements NodeObserver {
   }
 
   /**
+   * True if a disk is too full for the database's reserve, or was until so recently that a peer's
+   * last report may still say so. `fillDisk` causes that only if a seed has shrunk the limits.
+   */
+  get mayLackSpaceForPuts(): boolean {
+    return this.world.nowMs < this.#diskFullUntilMs;
+  }
+
+  /**
    * Leaves so little free space on the node's disk that only the WAL and the database may use it.
    */
   fillDisk({ machine: { disk } }: SimNode): void {
+    const extend = (): void => {
+      if (disk.availableBytes === Infinity) return;
+      this.#diskFullUntilMs = this.world.nowMs + FULL_DISK_MEMORY_MS;
+      this.world.schedule.after(1000, extend);
+    };
     disk.availableBytes = WAL_RESERVE_BYTES / 2;
+    if (WAL_RESERVE_BYTES / 2 < RESERVE_BYTES) extend();
     this.errorLines.allow(BACKUP_FAILED);
     this.errorLines.allow(/^failed to save incoming database snapshot$/);
   }

@@ -2,6 +2,7 @@
 // oracle. Requests and responses have network latency, so a response can arrive after the member
 // that sent it has crashed.
 
+import { diskFull } from "../../../src/server/admission/space-budget.ts";
 import type { Member } from "../../../src/server/member/member.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
 import { NOT_WAITING } from "../../../src/wire/request-outcomes.ts";
@@ -105,7 +106,9 @@ export class SimClient {
     let isSynchronous = true;
     let syncResponse: Uint8Array | RpcError | undefined;
     const onResponse = (response: Uint8Array | RpcError): void => {
-      if (this.checksResponses) checkResponse(cluster.oracle, member, sent, response);
+      const isForFullDisk = response === diskFull && cluster.mayLackSpaceForPuts;
+      if (this.checksResponses && !isForFullDisk)
+        checkResponse(cluster.oracle, member, sent, response);
       const isResponse = response instanceof Uint8Array;
       cluster.count(isResponse ? "responses" : "errors");
       const text = isResponse ? "ok" : response.message;

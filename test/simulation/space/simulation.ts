@@ -36,7 +36,7 @@ import { Ledger } from "./ledger.ts";
 const QUOTA_BYTES = 1_000_000;
 /** The WAL, the guide's smallest volume and related limits, at 1/256 of their real size. */
 const SEGMENT_BYTES = 250_000;
-/** Pages keep their real size, so the database's reserve is scaled less, and the volume makes up for it. */
+/** Pages keep their real size, so the reserve is scaled less. The volume makes up for that. */
 const RESERVE_BYTES = 2 ** 24 / 64;
 const MIN_VOLUME_BYTES = 1e9 / 256 + 2 * (RESERVE_BYTES - 2 ** 24 / 256);
 const DEBT_ALLOWANCE_BYTES = 2 ** 25 / 256;
@@ -60,6 +60,8 @@ const SCALED_LIMITS = {
   MAX_DEAD_BYTES: 1 << 7,
   MAX_CHECK_INTERVAL_BYTES: 1 << 12,
   "store.ts:RESERVE_BYTES": RESERVE_BYTES,
+  // The larger reserve counts as space, and is about one segment too large.
+  LOW_DISK_SEGMENTS: 6,
   MIN_EXTENT_PAGES: 1,
 };
 /** The guide's smallest memory limit, and what an empty member uses, at the same scale. */
@@ -90,7 +92,8 @@ const EXEMPTIONS = [
   "a writer uses a lease that another writer has revoked",
   "a previous value is missing beyond the retention",
   "a member with a full disk exits while a quorum has space",
-  "a member with a full disk exits before its peers know that no quorum has space",
+  "a member exits for writes that were admitted before full disks were reported",
+  "a follower exits while it catches up on a volume that a retention has filled",
   "a write is lost with a member that exits",
   "a write is rejected because no quorum has disk space",
   "needed history is compacted while a disk is full",
@@ -220,6 +223,8 @@ class SpaceSimulation {
   /** The members whose disks are full now. */
   #filled: readonly number[] = [];
   #quorumHadSpaceAtMs = 0;
+  /** The members that have exited during a churn, and are restarted at its end. */
+  readonly #exited: number[] = [];
   /** The most pages that any member has had in use since each of the last two evictions. */
   #peakInUseBytes: [number, number] = [0, 0];
   #memoryLimitBytes = Infinity;
@@ -268,6 +273,20 @@ class SpaceSimulation {
     for (const { machine } of plan.hasFaults ? cluster.nodes : cluster.nodes.slice(-1)) {
       machine.disk.capacityBytes = MIN_VOLUME_BYTES + 5 * plan.liveRatio * QUOTA_BYTES;
     }
+    cluster.onFatal = (at, error) => {
+      const { member, machine } = cluster.node(at);
+      const isBehind = member!.mvcc.currentRevision < this.#ledger.revision - plan.writers;
+      const isAllowed = excuse(
+        "a follower exits while it catches up on a volume that a retention has filled",
+        plan.retention !== undefined && plan.hasFaults && isBehind && /ENOSPC/.test(error.message),
+      );
+      require(isAllowed, "5: history does not fill the disk", () => `${error}`);
+      if (this.#watcher?.member === member) this.#watcher = undefined;
+      cluster.kill(at);
+      // The operator enlarges the volume.
+      machine.disk.capacityBytes *= 2;
+      this.#exited.push(at);
+    };
   }
 
   run(): void {
@@ -349,6 +368,7 @@ class SpaceSimulation {
     if (this.#endFault !== undefined) this.#toggleFault();
     this.#watcher?.sink.drain();
     cluster.world.runFor(15_000);
+    for (const at of this.#exited.splice(0)) if (!cluster.node(at).isRunning) cluster.start(at);
     assert.ok(cluster.awaitReady() && cluster.awaitApplied());
   }
 
@@ -541,16 +561,19 @@ class SpaceSimulation {
       return capacityBytes;
     });
     this.#filled = filledMembers;
+    this.#quorumHadSpaceAtMs = cluster.world.nowMs;
     let exitedAtMs = Number.NEGATIVE_INFINITY;
     const { onFatal } = cluster;
     cluster.onFatal = (at, error) => {
       const isFull = filledMembers.includes(at) && /ENOSPC/.test(error.message);
-      const quorumFullForMs = cluster.world.nowMs - this.#quorumHadSpaceAtMs;
+      // The last write may have left too little for the entries that cannot be rejected.
+      const lastWriteAtMs = cluster.world.nowMs - this.#ageMs(this.#ledger.revision);
+      const quorumFullForMs = lastWriteAtMs - this.#quorumHadSpaceAtMs;
       const isAllowed =
         isFull &&
         (excuse("a member with a full disk exits while a quorum has space", this.#hasQuorumSpace) ||
           excuse(
-            "a member with a full disk exits before its peers know that no quorum has space",
+            "a member exits for writes that were admitted before full disks were reported",
             cluster.size > 1 && quorumFullForMs < REPORT_INTERVAL_MS,
           ));
       require(isAllowed, "5: a member that the quorum needs outlasts its full disk", () =>
@@ -559,6 +582,8 @@ class SpaceSimulation {
       exitedAtMs = cluster.world.nowMs;
       cluster.kill(at);
     };
+    // A member measures its disk every 10 s. Until then, the end of a WAL segment can surprise it.
+    if (cluster.size === 1) cluster.world.runFor(10_000);
     let rejectedRounds = 0;
     for (let bytes = 0; bytes < QUOTA_BYTES && rejectedRounds < 3; bytes += this.#roundBytes) {
       if (cluster.running.length < cluster.size / 2) break;

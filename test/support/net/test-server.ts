@@ -2,6 +2,7 @@
 
 import { type Logger, silentLogger } from "../../../src/base/log.ts";
 import { GrpcMetrics } from "../../../src/net/grpc/metrics.ts";
+import { LimitReports } from "../../../src/net/limit-reports.ts";
 import { ClientServer, type ClientServerOptions } from "../../../src/net/server/server.ts";
 import type { Method, StreamCall, UnaryCall } from "../../../src/wire/rpc.ts";
 import { Code, RpcError } from "../../../src/wire/status.ts";
@@ -11,6 +12,7 @@ import { until } from "../until.ts";
 export class TestServer {
   readonly grpcMetrics: GrpcMetrics;
   readonly clock: SteppedClock = new SteppedClock();
+  readonly limitReports: LimitReports = new LimitReports({ clock: this.clock, log: silentLogger });
   readonly server: ClientServer;
   /** Calls of /test.T/Hold and streams of /test.T/Bidi, in order. */
   readonly held: UnaryCall[] = [];
@@ -24,7 +26,7 @@ export class TestServer {
       warn: (text, fields) => this.warnings.push({ message: text, fields }),
     };
     const methods = options.methods ?? this.#methods();
-    this.grpcMetrics = new GrpcMetrics(methods);
+    this.grpcMetrics = new GrpcMetrics(methods, { limitReports: this.limitReports });
     this.server = new ClientServer({
       clock: this.clock,
       log,
