@@ -24,10 +24,10 @@ export interface PasswordHasher {
 }
 
 /**
- * Maximum number of queued jobs. At 50 ms each, the last one starts about when its request times
- * out. Above the limit, the host with the most queued jobs has its oldest job rejected.
+ * Maximum number of queued jobs. At 50 ms each, they take longer than any client waits. Above the
+ * limit, the host with the most queued jobs has its oldest job rejected.
  */
-const MAX_QUEUED_JOBS = 100;
+const MAX_QUEUED_JOBS = 1000;
 /**
  * Maximum number of identical logins that share one bcrypt run. It is limited because their
  * callbacks all run together, without yielding to the event loop.
