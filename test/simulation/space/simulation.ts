@@ -94,6 +94,7 @@ const EXEMPTIONS = [
   "a member with a full disk exits while a quorum has space",
   "a member exits for writes that were admitted before full disks were reported",
   "a follower exits while it catches up on a volume that a retention has filled",
+  "a follower cannot store a snapshot on a volume that a retention has filled",
   "a write is lost with a member that exits",
   "a write is rejected because no quorum has disk space",
   "needed history is compacted while a disk is full",
@@ -369,6 +370,19 @@ class SpaceSimulation {
     this.#watcher?.sink.drain();
     cluster.world.runFor(15_000);
     for (const at of this.#exited.splice(0)) if (!cluster.node(at).isRunning) cluster.start(at);
+    if (cluster.awaitReady() && cluster.awaitApplied()) return;
+    for (const { member, machine } of cluster.nodes) {
+      const isExcused = excuse(
+        "a follower cannot store a snapshot on a volume that a retention has filled",
+        this.#plan.retention !== undefined &&
+          member !== undefined &&
+          member.mvcc.currentRevision < this.#ledger.revision &&
+          machine.disk.freeBytes() <
+            cluster.leader!.backend.sizeBytes + SCALED_LIMITS.WAL_RESERVE_BYTES,
+      );
+      // The operator enlarges the volume.
+      if (isExcused) machine.disk.capacityBytes *= 2;
+    }
     assert.ok(cluster.awaitReady() && cluster.awaitApplied());
   }
 
