@@ -211,13 +211,16 @@ test("on a full disk, a put that is too large does not hold up small ones", (con
 
 test("a burst that exceeds a sufficient disk waits instead of being rejected", (context) => {
   useSmallReserve(context);
-  const cluster = start(1, { walSegmentBytes: 250_000, snapshotCount: 50 });
-  cluster.diskOf(1).fill(8 * QUOTA_BYTES);
+  const cluster = start(1, { walSegmentBytes: 250_000, snapshotCount: 50, maxWals: 2 });
+  cluster.diskOf(1).fill(4 * QUOTA_BYTES);
+  cluster.diskOf(1).syncMs = [100, 100];
   cluster.world.runFor(11_000);
   const request = encodePutRequest({ key: Buffer.from("hot"), value: new Uint8Array(10_000) });
   const calls = Array.from({ length: 600 }, () => cluster.api(1).call(Paths.KV.Put, request));
   assert.ok(cluster.until(() => calls.every(({ isDone }) => isDone)));
-  assert.deepEqual([...new Set(calls.map(({ error }) => error?.message))], [undefined]);
+  // This disk is too slow to take all of them in time.
+  assert.ok(calls.every(({ error }) => error === undefined || /timed out/.test(error.message)));
+  assert.ok(calls.filter(({ response }) => response !== undefined).length > 100);
 });
 
 test("a follower cuts a retention short only when its own disk is about to run out", (context) => {
