@@ -41,9 +41,12 @@ const HEADROOM: [string, Partial<DiskMeasurements>, number][] = [
   ["half of the reserve", { reserveBytes: 8 }, 0],
   ["free pages, which may be scattered", { reserveBytes: 8, freePageBytes: 90 }, 0],
   ["changes that are not committed", { uncommittedBytes: 3 }, 1],
-  ["free space, which the WAL needs too", { freeBytes: 300 }, 104],
+  ["free space, which the WAL needs too", { freeBytes: 364 }, 104],
+  ["free space that the next WAL segment may take", { freeBytes: 64 }, 4],
+  ["free space that the reserve may take", { freeBytes: 32, walReserveBytes: 1 }, 0],
+  ["more free space than the reserve may take", { freeBytes: 35, walReserveBytes: 1 }, 1],
   ["free space that cannot be allocated", { freeBytes: 300, isRefillRefused: true }, 4],
-  ["free space without a reserve", { freeBytes: 300, reserveBytes: 0 }, 96],
+  ["free space without a reserve", { freeBytes: 364, reserveBytes: 0 }, 96],
   ["2 MiB left in the WAL", { walReserveBytes: 2 }, 1],
   ["1 MiB left in the WAL", { walReserveBytes: 1 }, 0],
   ["a WAL on another disk", { walReserveBytes: 1, walFreeBytes: 1000 }, 4],
@@ -86,7 +89,8 @@ test("history is at its maximum with five segments left, or three times its size
 
 const AMPLE: HistoryMeasurements = {
   quotaBytes: 1000,
-  inUseBytes: 300,
+  isFileCounted: false,
+  inUseBytes: 350,
   historyBytes: 100,
   historyMemoryBytes: 10,
   maxHistoryMemoryBytes: 50,
@@ -97,8 +101,9 @@ const AMPLE: HistoryMeasurements = {
 };
 const HISTORY: [string, Partial<HistoryMeasurements>, Partial<HistoryBudgets>][] = [
   ["ample resources", {}, {}],
-  ["other pages just below 85% of the quota", { inUseBytes: 949 }, { quota: 51 }],
-  ["other pages above 85% of the quota", { inUseBytes: 951 }, { quota: 50 }],
+  ["other pages just below 90% of the quota", { inUseBytes: 999 }, { quota: 51 }],
+  ["other pages above 90% of the quota", { inUseBytes: 1001 }, { quota: 50 }],
+  ["an etcd peer", { isFileCounted: true }, { quota: 650 }],
   ["no quota", { quotaBytes: Infinity }, { quota: Infinity }],
   ["a retention", { hasRetention: true }, { disk: 800 }],
   ["no history", { historyBytes: 0, historyMemoryBytes: 0 }, { quota: 600, memory: Infinity }],

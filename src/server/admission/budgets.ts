@@ -4,8 +4,7 @@
 // Only live data counts against the quota, so history (old revisions) gets what is left of the
 // tightest of three budgets:
 //
-//   quota    what keeps the pages in use below 90% of the quota, because etcd members and etcd's
-//            alerts compare the file with the quota
+//   quota    what keeps the pages in use below etcd's alert for the quota
 //   disk     40% of what the disk could hold, or nearly all of it if a retention is set
 //   memory   what the key index can hold (memory-admission.ts)
 //
@@ -95,8 +94,11 @@ export function diskBudgets(disk: DiskMeasurements): DiskBudgets {
   const freeBytes = disk.isRefillRefused ? 0 : disk.freeBytes;
   const hasSeparateWal = Math.abs(disk.walFreeBytes - disk.freeBytes) > segmentBytes;
   // On a shared disk, each write goes to the WAL once, and to the pages `PAGE_FACTOR` times.
-  const walShareBytes = hasSeparateWal ? disk.walFreeBytes : freeBytes / (1 + PAGE_FACTOR);
-  const pageShareBytes = hasSeparateWal ? freeBytes : PAGE_FACTOR * walShareBytes;
+  // Neither can count on the space that the other may allocate in advance at any time.
+  const shareOf = (takenBytes: number): number =>
+    Math.max(0, freeBytes - takenBytes) / (1 + PAGE_FACTOR);
+  const walShareBytes = hasSeparateWal ? disk.walFreeBytes : shareOf(2 * RESERVE_BYTES);
+  const pageShareBytes = hasSeparateWal ? freeBytes : PAGE_FACTOR * shareOf(segmentBytes);
   const tailBytes = disk.reserveBytes - PAGE_FACTOR * disk.uncommittedBytes;
   // The last half of the reserve is for deletes and compactions.
   const tailForPutsBytes = tailBytes - RESERVE_BYTES / 2;
@@ -121,6 +123,8 @@ export function diskBudgets(disk: DiskMeasurements): DiskBudgets {
 export interface HistoryMeasurements {
   /** Infinity if there is no quota. */
   readonly quotaBytes: number;
+  /** True if some member rejects writes once its file reaches the quota, as etcd does. */
+  readonly isFileCounted: boolean;
   /** The pages in use, and the changes that are not in the file yet. */
   readonly inUseBytes: number;
   readonly historyBytes: number;
@@ -143,7 +147,8 @@ export function historyBudgets(measured: HistoryMeasurements): HistoryBudgets {
   const { quotaBytes, historyBytes, historyMemoryBytes, disk, extendedBytes } = measured;
   // History that fills its pages poorly inflates this value, which tightens the budget.
   const otherBytes = measured.inUseBytes - historyBytes;
-  const leftBytes = GUARANTEED_QUOTA_RATIO * quotaBytes - otherBytes;
+  const maxRatio = measured.isFileCounted ? GUARANTEED_QUOTA_RATIO : QUOTA_ALERT_RATIO;
+  const leftBytes = maxRatio * quotaBytes - otherBytes;
   const wantedBytes = measured.hasRetention ? Infinity : extendedBytes;
   // Memory is converted to the size of records at the ratio that the current history has.
   const memoryBytes =

@@ -65,6 +65,7 @@ const UNMEASURED: DiskBudgets = {
 
 /** What the peers have reported about their space. Implemented by cluster/peer-status.ts. */
 export interface PeerSpace {
+  readonly anyPeerCountsFile: boolean;
   bestQuorumValue(own: number, readValue: (report: MemberReport) => number): number;
 }
 
@@ -92,6 +93,7 @@ export class SpaceBudget {
   /** A shortage that auto-maintenance is about to end. The write waits for as long as it may. */
   readonly #temporary: Shortage;
   #disk = UNMEASURED;
+  #isFileCounted = false;
   /** The disks of the best quorum, and `Backend.writtenBytes` when they were measured. */
   #quorum = { historyBytes: Infinity, headroomBytes: Infinity, measuredAtBytes: 0 };
   /** The history above which writes are delayed, as of the last `update`. */
@@ -119,6 +121,7 @@ export class SpaceBudget {
       uncommittedBytes: backend.uncommittedBytes,
       historyBytes: state.mvcc.spaceUsage.historyBytes,
     });
+    this.#isFileCounted = state.quota.countsFile || peerStatus.anyPeerCountsFile;
     this.#quorum = {
       historyBytes: peerStatus.bestQuorumValue(
         this.#budgets.disk,
@@ -242,6 +245,7 @@ export class SpaceBudget {
     const { options, state, backend, memory } = this.#deps;
     return historyBudgets({
       quotaBytes: state.quota.quotaBytes,
+      isFileCounted: this.#isFileCounted,
       inUseBytes: backend.sizeInUseBytes + backend.uncommittedBytes,
       historyBytes: state.mvcc.spaceUsage.historyBytes,
       historyMemoryBytes: state.mvcc.historyMemoryBytes,

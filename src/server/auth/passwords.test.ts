@@ -118,7 +118,7 @@ test("an unknown user takes as long as a wrong password", () => {
 test("a host that guesses passwords only delays itself, and its queue is bounded", () => {
   const fixture = new Fixture();
   fixture.add("ann", "secret");
-  for (let i = 0; i < 1000; i++) fixture.check(`guess ${i}`, "x", "bad host");
+  for (let i = 0; i < 1900; i++) fixture.check(`guess ${i}`, "x", "bad host");
   const rejected = fixture.responses.length;
   assert.ok(rejected > 850 && fixture.responses.every((response) => response.includes("too many")));
   fixture.check("ann", "secret", "good host");
@@ -130,7 +130,7 @@ test("a host that guesses passwords only delays itself, and its queue is bounded
 test("several hosts that guess passwords do not lock out others", () => {
   const fixture = new Fixture();
   fixture.add("ann", "secret");
-  for (let i = 0; i < 1000; i++) fixture.check(`guess ${i}`, "x", `bad host ${i % 5}`);
+  for (let i = 0; i < 1900; i++) fixture.check(`guess ${i}`, "x", `bad host ${i % 5}`);
   fixture.check("ann", "secret", "good host");
   fixture.run();
   assert.ok(fixture.responses.includes("ann yes"));

@@ -94,6 +94,14 @@ export class PeerStatus {
     return [...this.#lastContacts.keys()].some((id) => this.runsEtcd(id));
   }
 
+  /** True if some peer is known to compare its quota with the size of its file, as etcd does. */
+  get anyPeerCountsFile(): boolean {
+    return [...this.#lastContacts.values()].some(
+      ({ report }) =>
+        report?.settings.find(({ flag }) => flag === "auto-maintenance")?.value !== "on",
+    );
+  }
+
   /**
    * Returns the highest value that a quorum of connected voters reaches, by their latest reports.
    * `own` is this member's value. A peer without a report counts as Infinity, and the result is

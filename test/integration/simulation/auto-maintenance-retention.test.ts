@@ -23,7 +23,9 @@ function startedCluster(seed: number, size: number): TestCluster {
   return cluster;
 }
 
-const usageOf = (member: Member): number => member.mvcc.spaceUsage.recordBytes / QUOTA_BYTES;
+/** The pages in use as a fraction of the quota, which is what etcd's alert looks at. */
+const usageOf = ({ backend }: Member): number =>
+  (backend.sizeInUseBytes + backend.uncommittedBytes) / QUOTA_BYTES;
 
 /** Overwrites a few keys until the leader's database uses this fraction of the quota. */
 function fillTo(cluster: TestCluster, usage: number): void {
@@ -108,7 +110,7 @@ test("recent history is compacted, oldest first, if writes are about to be rejec
   const cluster = startedCluster(43, 3);
   cluster.world.runFor(6 * MINUTE_MS);
   const first = cluster.leader!.status.revision;
-  fillTo(cluster, 0.85);
+  fillTo(cluster, 0.83);
   assert.equal(cluster.leader!.mvcc.compactRevision, -1);
   for (let i = 0; i < 5000; i++) {
     cluster.put(cluster.leader!, `/jobs/k${i % 10}`, `${i} `.padEnd(VALUE_BYTES, "v"));

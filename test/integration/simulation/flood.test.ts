@@ -104,9 +104,9 @@ test("history beyond the retention flag is compacted before a write is rejected"
 });
 
 test("periodic retention needs a quota for one period of history, not for two", () => {
-  // A period holds 65% of the quota, and the schedule compacts only once per period.
+  // A period's pages take 60% of the quota, and the schedule compacts only once per period.
   const cluster = clusterWithRetention({ mode: "periodic", periodMs: 10_000 });
-  overwrite(cluster, 400, 90);
+  overwrite(cluster, 400, 125);
   assert.ok(!cluster.leader!.maintenance.auto.isRetentionCutShort);
   assert.deepEqual(cluster.failures, []);
 });
