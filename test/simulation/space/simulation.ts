@@ -148,7 +148,7 @@ export interface SpacePlan {
   readonly overfill: "never" | "stays up" | "stays down" | "returns";
 }
 
-export function drawPlan(seed: number): SpacePlan {
+function drawPlan(seed: number): SpacePlan {
   const random = new SimRandom(seed).fork("plan");
   const sizes = [50, 300, 1000, 1000, 1400, 2100, 2100, 3000, 4200, 4200, 9000, 20_000];
   const disk = random.pick(["ample", "ample", "ample", "ample", "small", "low"] as const);
