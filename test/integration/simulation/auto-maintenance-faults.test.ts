@@ -149,7 +149,7 @@ test("a watcher that blocks compaction for days misses no events", () => {
   const cluster = startedCluster(34, 1);
   const member = awaitLeader(cluster);
   const watcher = stalledWatcher(member);
-  while (member.backend.sizeInUseBytes < 0.85 * MIB) {
+  while (member.backend.sizeInUseBytes < 0.8 * MIB) {
     fill(cluster, member, 50);
     cluster.world.runFor(HOUR_MS);
   }
