@@ -97,7 +97,8 @@ export function diskBudgets(disk: DiskMeasurements): DiskBudgets {
   // Neither can count on the space that the other may allocate in advance at any time.
   const shareOf = (takenBytes: number): number =>
     Math.max(0, freeBytes - takenBytes) / (1 + PAGE_FACTOR);
-  const walShareBytes = hasSeparateWal ? disk.walFreeBytes : shareOf(2 * RESERVE_BYTES);
+  const refillBytes = Math.max(0, 2 * RESERVE_BYTES - disk.reserveBytes);
+  const walShareBytes = hasSeparateWal ? disk.walFreeBytes : shareOf(refillBytes);
   const pageShareBytes = hasSeparateWal ? freeBytes : PAGE_FACTOR * shareOf(segmentBytes);
   const tailBytes = disk.reserveBytes - PAGE_FACTOR * disk.uncommittedBytes;
   // The last half of the reserve is for deletes and compactions.
