@@ -60,13 +60,13 @@ for (const [name, given, expected] of CASES) {
   });
 }
 
-test("a reserve that cannot be refilled makes the file shrink for 1 MiB, even during a backoff", () => {
+test("a reserve that cannot be refilled makes the file shrink for 0.8 MiB, even during a backoff", () => {
   const shrink = RULES.find(({ name }) => name === "shrink")!;
   const full = { quotaBytes: 8e9, liveBytes: 1e9, fileBytes: 1e9, isReserveShort: true };
   const freed = (bytes: number) => inputsOf({ ...full, inUseBytes: 1e9 - bytes });
   for (const [bytes, isDue] of [
-    [2 ** 20 - 1, false],
-    [2 ** 20, true],
+    [838_860, false],
+    [838_861, true],
   ] as const) {
     assert.equal(shrink.evaluate(freed(bytes)) !== undefined, isDue);
     assert.equal(shrink.endsBackoff!(freed(0), freed(bytes)), isDue);

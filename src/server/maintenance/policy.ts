@@ -31,13 +31,11 @@ const EVICTION_WATERMARK = 0.9;
 const EVICTION_TARGET = 0.6;
 /** The file is kept below this fraction of the quota if possible. etcd's alerts begin here. */
 export const FILE_WATERMARK = 0.8;
-/** Work that is not urgent must reclaim this fraction of the budget that it serves. */
+/** Work other than an eviction must reclaim this fraction of the budget or reserve it serves. */
 const MIN_GAIN = 0.05;
 /** A file is bloated if it could shrink by this factor, and by `MIN_BLOAT` of the quota. */
 const MAX_BLOAT_FACTOR = 1.5;
 const MIN_BLOAT = 1 / 256;
-/** On a full disk, shrinking is worthwhile if it refills this fraction of the file's reserve. */
-const MIN_REFILL = 1 / 16;
 /** A defragmentation has made progress if it reduces the pages in use to this fraction. */
 const PROGRESS_RATIO = 0.9;
 
@@ -164,7 +162,7 @@ function reasonToShrink(inputs: PolicyInputs): string | undefined {
 }
 
 function refillsReserve({ isReserveShort }: PolicyInputs, freedBytes: number): boolean {
-  return isReserveShort && freedBytes >= MIN_REFILL * RESERVE_BYTES;
+  return isReserveShort && freedBytes >= MIN_GAIN * RESERVE_BYTES;
 }
 
 function reasonToRepack(inputs: PolicyInputs): string | undefined {
