@@ -19,7 +19,9 @@ export function runAcceptStep(socket: Socket, log: Logger, step: () => Promise<v
     socket.destroy();
   };
   try {
-    step()?.catch(fail);
+    // A function that is typed to return void may return anything.
+    const result = step();
+    if (result instanceof Promise) result.catch(fail);
   } catch (error) {
     fail(error);
   }
