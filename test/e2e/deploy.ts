@@ -174,6 +174,7 @@ async function migrateControlPlane(): Promise<void> {
   await paste("Switch kubeadm");
   await node.until("kubectl create configmap after-migration --dry-run=server");
   await node.until("kubectl get configmap before-migration");
+  await addBackupVolume(manifest());
   // kubeadm renames the experimental flags for a newer image, so only the image can be compared.
   const image = (): string => /image: .*/.exec(manifest())![0];
   const migrated = image();
@@ -183,6 +184,20 @@ async function migrateControlPlane(): Promise<void> {
   // The new flags make the kubelet replace the pod.
   await node.until(`! kill -0 ${pid}`);
   await node.until("kubectl get configmaps,statefulsets,namespaces");
+}
+
+async function addBackupVolume(manifest: string): Promise<void> {
+  const pod = parse(manifest);
+  const { spec } = parse(guideCode("kubeadm", "Add a backup volume", "yaml"));
+  pod.spec.containers[0].command.push(...spec.containers[0].command);
+  pod.spec.containers[0].volumeMounts.push(...spec.containers[0].volumeMounts);
+  pod.spec.volumes.push(...spec.volumes);
+  writeFileSync("/etc/kubernetes/etcd-next.yaml", stringify(pod));
+  const setUp = guideCode("migration", "Set up for kubeadm");
+  await node.run(`mount -t tmpfs tmpfs /var/backups
+    ${setUp}${guideCode("kubeadm", "Add a backup volume")}`);
+  await node.until("etcdutl backup verify /var/backups/etcd");
+  console.log(await node.run(`${setUp} etcdctl status --cluster`));
 }
 
 async function quickStart(): Promise<void> {
