@@ -90,6 +90,14 @@ test("a serial number is looked up without its leading zeros", () => {
   );
 });
 
+test("a negative serial number is found, and differs from the positive one with its bytes", () => {
+  const list = new RevocationList(revocationList(["fedcba99", "ff"]));
+  assert.deepEqual(
+    ["-01234567", "-01", "01234567", "FF"].map((serial) => list.has(serial)),
+    [true, true, false, false],
+  );
+});
+
 test("a wildcard stands for exactly one label, even in a short name", () => {
   const { cert } = generateCert({ hosts: ["*.etcd", "n*.db"], notBeforeMs: 0, notAfterMs: 1e12 });
   const hosts = ["etcd-0.etcd", "A.ETCD.", "etcd", ".etcd", "a.b.etcd", "aetcd", "n1.db"];

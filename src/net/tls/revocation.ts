@@ -71,10 +71,10 @@ export class RevocationList {
     while (element.next()) crls.push(parseCrl(element.sequence()));
     this.#crls = crls;
     // Scan all entries now, so that a corrupted CRL is detected at load time.
-    this.has("");
+    this.has("0");
   }
 
-  /** `serialNumber` is in hex. */
+  /** `serialNumber` is in hex, with a minus sign if it is negative. */
   has(serialNumber: string): boolean {
     const serial = serialText(serialNumber);
     let isRevoked = this.#cache.get(serial);
@@ -96,7 +96,7 @@ export class RevocationList {
 }
 
 function serialText(hex: string): string {
-  return hex.toLowerCase().replace(/^0+(?=.)/, "");
+  return hex.toLowerCase().replace(/^(-?)0+(?=.)/, "$1");
 }
 
 /** Returns the concatenated DER of the CRLs in a PEM file, or undefined if it has none. */
@@ -146,19 +146,28 @@ function parseCrl(list: Uint8Array): Crl {
 }
 
 function hasSerial(entries: Uint8Array, hex: string): boolean {
-  const wanted = Buffer.from(hex.length % 2 === 0 ? hex : `0${hex}`, "hex");
+  const wanted = derInteger(hex);
   const entry = new DerReader(entries);
   const serial = new DerReader(entries);
   while (entry.next()) {
     if (entry.tag !== Tag.Sequence) throw malformed();
     serial.enter(entry);
     if (!serial.next() || serial.tag !== Tag.Integer) throw malformed();
-    // Skip the leading zero bytes, which `wanted` does not have.
+    // Skip leading zero bytes that the sign does not need, because `wanted` has none.
     let from = serial.start;
-    while (from < serial.end - 1 && entries[from] === 0) from++;
+    while (from < serial.end - 1 && entries[from] === 0 && entries[from + 1]! < 0x80) from++;
     if (serial.end - from === wanted.length && matchesAt(entries, from, wanted)) return true;
   }
   return false;
+}
+
+/** Returns the shortest two's complement encoding of a signed hexadecimal number. */
+function derInteger(hex: string): Buffer {
+  const value = hex.startsWith("-") ? -BigInt(`0x${hex.slice(1)}`) : BigInt(`0x${hex}`);
+  let bits = 8;
+  while (BigInt.asIntN(bits, value) !== value) bits += 8;
+  const digits = BigInt.asUintN(bits, value).toString(16);
+  return Buffer.from(digits.padStart(bits / 4, "0"), "hex");
 }
 
 function matchesAt(bytes: Uint8Array, from: number, wanted: Uint8Array): boolean {
