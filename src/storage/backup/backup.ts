@@ -5,6 +5,7 @@ import { createHash } from "node:crypto";
 import { dirname } from "node:path/posix";
 import { byteText } from "../../base/byte-text.ts";
 import { crc32c } from "../../base/crc32c.ts";
+import { KeyedSet } from "../../base/keyed-map.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import type { Disk, File } from "../../io/io.ts";
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
@@ -132,7 +133,7 @@ function hashAll(view: View): number {
 }
 
 function countKeys(view: View): { revision: number; totalKey: number } {
-  const keySets = Array.from({ length: KEY_SET_COUNT }, () => new Set<string>());
+  const keySets = Array.from({ length: KEY_SET_COUNT }, () => new KeyedSet<string>());
   const record = new KeyValueView();
   let revision = 0;
   const bucket = view.bucket(Bucket.key);
