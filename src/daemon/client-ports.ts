@@ -383,10 +383,12 @@ export class ClientPorts {
       },
       onRejected: (rejected: RejectedConnection, chain: readonly X509Certificate[]) => {
         this.#audit?.connectionRejected(rejected);
-        const client = clientOf(rejected.remoteAddress, rejected.commonName);
+        const { remoteAddress, reason } = rejected;
+        const { address } = clientOf(remoteAddress, "");
         // Anyone can fail a handshake, but a port scanner has no certificate from our CA.
-        if (security.expiry.isKnownClient(chain, client.address))
-          this.#lockouts?.onRejected("certificate", client, rejected.reason);
+        const name = security.expiry.knownClientName(chain, { address, reason });
+        if (name !== undefined)
+          this.#lockouts?.onRejected("certificate", clientOf(remoteAddress, name), reason);
       },
     };
     const server = new ClientServer({ ...common, ...options });

@@ -1,6 +1,6 @@
 // FFI bindings, through koffi, for libc functions that Node lacks: file locks compatible with Go
 // programs (file-lock.ts), Unix datagram sockets (unix-datagram.ts), non-blocking file reads and
-// preallocation (node-disk.ts).
+// preallocation (node-disk.ts). The functions of Node's own OpenSSL are found in the same way.
 //
 // koffi is an optional dependency with prebuilt binaries, so every caller must handle its absence.
 // It is loaded on first use, which takes a few milliseconds. Release binaries embed koffi's native
@@ -23,6 +23,9 @@ interface Koffi {
   load(path: null): { func(declaration: string): LibcFunction };
   errno(): number;
   address(bytes: Uint8Array): bigint;
+  proto(result: string, parameters: readonly string[]): unknown;
+  pointer(type: unknown): unknown;
+  register(callback: LibcFunction, type: unknown): unknown;
 }
 
 /** Undefined before the first attempt to load koffi, and null if that attempt failed. */
@@ -65,6 +68,15 @@ function loadLibrary(fallbackDir: string | undefined): typeof library {
 /** Returns the memory address of `bytes`. `libcFunction` must have succeeded before. */
 export function addressOf(bytes: Uint8Array): bigint {
   return library!.koffi.address(bytes);
+}
+
+/**
+ * Returns a pointer to a C function that calls `callback` and returns its result as an int. It is
+ * never freed, and must be called on this thread. `libcFunction` must have succeeded before.
+ */
+export function nativeCallback(parameters: readonly string[], callback: LibcFunction): unknown {
+  const { koffi } = library!;
+  return koffi.register(callback, koffi.pointer(koffi.proto("int", parameters)));
 }
 
 /** Returns the error number of the last call. */

@@ -6,6 +6,7 @@ import type { SecureContext, TLSSocket } from "node:tls";
 import { connectSocket, type DialTls, type Target } from "../connect.ts";
 import { nodeTls } from "../lazy-node.ts";
 import { expiryError, serverNameError } from "../tls/certificate-checks.ts";
+import { verifyErrorOf } from "../tls/chains.ts";
 import { GO_SECURITY_LEVEL, hasCertificate, makeContext, systemCas } from "../tls/context.ts";
 import { verificationError } from "../tls/tls-error-text.ts";
 import { arrangeCas } from "../tls/trust-store.ts";
@@ -46,10 +47,12 @@ export function dialTls(target: Target, tls: ClientTls, alpnProtocol = "h2"): So
   });
   const socket = connectSocket(target, { tls: options });
   // Go's message for an expired certificate has its date. The date is read before Node verifies
-  // the certificate, because Node then destroys the connection.
+  // the certificate, because Node then destroys the connection. `getPeerCertificate` is avoided,
+  // because a forged certificate can crash it in Node.js 20.
   let notAfter = "";
   socket.prependListener("secure", () => {
-    notAfter = (socket as TLSSocket).getPeerCertificate()?.valid_to ?? "";
+    if (verifyErrorOf(socket as TLSSocket) !== "CERT_HAS_EXPIRED") return;
+    notAfter = (socket as TLSSocket).getPeerX509Certificate()?.validTo ?? "";
   });
   return socket.on("error", (error: NodeJS.ErrnoException) => {
     const reason = error.code === "CERT_HAS_EXPIRED" ? expiryError(notAfter, Date.now()) : null;
@@ -91,14 +94,16 @@ export function cachedSecureContext(tls: ClientTls): SecureContext {
   // The release executable starts Node.js without its built-in CAs, which take long to parse.
   const needsCas =
     tls.rejectUnauthorized !== false && process.execArgv.includes("--use-openssl-ca");
-  const ca = configuredCa ?? (needsCas ? systemCas() : undefined);
+  const hints = { nowMs: Date.now(), ownPem: cert };
+  const arrangedCa = configuredCa && arrangeCas(configuredCa, hints).pem;
+  const ca = arrangedCa ?? (needsCas ? systemCas() : undefined);
   const options = {
     // As in Go, every certificate in the bundle is a trust anchor, even an intermediate CA.
     allowPartialTrustChain: true,
     // Disable finite-field Diffie-Hellman (kDHE), because the lowered security level would allow
     // weak groups for it. Go does not support it either.
     ciphers: `${nodeTls().DEFAULT_CIPHERS}:!kDHE:${GO_SECURITY_LEVEL}`,
-    ...(ca === undefined ? {} : { ca: arrangeCas(ca, { nowMs: Date.now(), ownPem: cert }).pem }),
+    ...(ca === undefined ? {} : { ca }),
     ...(cert === undefined ? {} : { cert }),
     ...(key === undefined ? {} : { key }),
   };

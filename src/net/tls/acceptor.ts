@@ -5,6 +5,9 @@
 //   accept ─► ClientHello received ─► handshake queue ─► OpenSSL: chain, validity, key usage
 //     ─► names, address, revocation list ─► onSecure
 //
+// A chain that no trusted CA has signed ends the handshake (untrusted-chains.ts), so a stranger's
+// certificates never reach this code.
+//
 // Every callback below runs in `runAcceptStep`, so an exception ends only its connection.
 //
 // Rejected connections are logged with the error messages of Go's TLS library, as in etcd, because
@@ -27,7 +30,7 @@ import {
   hostnameError,
   subjectAltNames,
 } from "./certificate-checks.ts";
-import { peerChain } from "./chains.ts";
+import { peerChain, verifyErrorOf } from "./chains.ts";
 import { ClientHello } from "./client-hello.ts";
 import type { HandshakeQueue } from "./handshake-queue.ts";
 import { writeLargeBuffersSeparately } from "./large-writes.ts";
@@ -62,7 +65,6 @@ export interface TlsAcceptorOptions {
 
 /** Socket internals that Node's own TLS server uses but its types do not declare. */
 interface ServerSocket extends TLSSocket {
-  readonly _handle: { verifyError(): { readonly code: string } | null } | null;
   /** Makes errors after the handshake destroy the socket. */
   _releaseControl(): boolean;
 }
@@ -74,6 +76,10 @@ interface ConnectionAttempt {
   /** True once the handshake has completed or the client was rejected. */
   isDone: boolean;
 }
+
+/** TLS libraries change a key after gigabytes, or a few times a day at most. */
+const FREE_KEY_UPDATES = 1000;
+const MIN_BYTES_PER_KEY = 16 << 10;
 
 const NO_CERTIFICATE = "tls: client didn't provide a certificate";
 
@@ -182,6 +188,7 @@ export class TlsAcceptor {
       socket.on("error", () => socket.destroy());
       // Reject renegotiation, as Go does, because it could switch to another certificate.
       socket.on("secure", () => socket.destroy());
+      limitKeyUpdates(socket);
       return this.#verifyClient(socket, attempt);
     };
     socket.on("error", onFailure);
@@ -213,9 +220,8 @@ export class TlsAcceptor {
   }
 
   /** Returns OpenSSL's verification error for the client certificate, or null if there is none. */
-  #chainError({ _handle }: ServerSocket, certificate: X509Certificate): string | null {
-    // Without a handle, the result of the verification is unknown. "" makes that a failure.
-    const code = _handle === null ? "" : _handle.verifyError()?.code;
+  #chainError(socket: TLSSocket, certificate: X509Certificate): string | null {
+    const code = verifyErrorOf(socket);
     if (code === undefined) return null;
     const reason = chainErrorText(code) ?? verificationError(code);
     // Go checks only the extended key usage, so a chain that etcd accepted can fail here. OpenSSL
@@ -322,6 +328,18 @@ class ClientHelloReader {
     this.#socket.removeListener("data", this.#onData);
     this.#socket.pause();
   }
+}
+
+/**
+ * Closes a connection whose client floods it with TLS 1.3 KeyUpdate messages, as Go does. They
+ * carry no data, so no other limit sees them. OpenSSL 3.2 and later report each new key.
+ */
+function limitKeyUpdates(socket: TLSSocket): void {
+  let count = 0;
+  socket.on("keylog", () => {
+    const dataBytes = socket.bytesRead + socket.bytesWritten;
+    if (++count > FREE_KEY_UPDATES + dataBytes / MIN_BYTES_PER_KEY) socket.destroy();
+  });
 }
 
 function watchRevocationList(

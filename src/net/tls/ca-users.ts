@@ -6,6 +6,7 @@ import type { X509Certificate } from "node:crypto";
 import type { Socket } from "node:net";
 import { KeyedMap, KeyedSet } from "../../base/keyed-map.ts";
 import type { Clock } from "../../io/io.ts";
+import { commonNameOf } from "./certificate-checks.ts";
 import { keyIdOf, signersOf, subjectText } from "./chains.ts";
 
 /** Long enough to include a weekly job. */
@@ -25,6 +26,8 @@ export interface CaClients {
 interface Client {
   /** The subject and the address, which stay the same when the certificate is renewed. */
   readonly name: string;
+  readonly address: string;
+  readonly commonName: string;
   /** See `keyIdOf`. Empty if unknown, as for a CA that has since been renewed. */
   readonly caKeys: readonly string[];
   connectionCount: number;
@@ -54,6 +57,8 @@ export class CaUsers {
     const client = this.#connected.get(id) ??
       this.#disconnected.get(id) ?? {
         name: `${subjectText(certificate).slice(0, MAX_SUBJECT_LENGTH) || "no subject"} at ${address}`,
+        address,
+        commonName: commonNameOf(certificate).slice(0, MAX_SUBJECT_LENGTH),
         caKeys: signersOf(chain, bundle).map(keyIdOf),
         connectionCount: 0,
         disconnectedAtMs: 0,
@@ -70,9 +75,12 @@ export class CaUsers {
     });
   }
 
-  has(certificate: X509Certificate, address: string): boolean {
-    const id = idOf(certificate, address);
-    return this.#connected.has(id) || this.#disconnected.has(id);
+  /** Returns the common name of a client at `address` whose CA is no longer in `bundle`. */
+  retiredClientAt(address: string, bundle: readonly X509Certificate[]): string | undefined {
+    const clients = [...this.#connected.values(), ...this.#disconnected.values()];
+    const isTrusted = ({ caKeys }: Client) => bundle.some((ca) => caKeys.includes(keyIdOf(ca)));
+    return clients.findLast((client) => client.address === address && !isTrusted(client))
+      ?.commonName;
   }
 
   /** Returns the clients that may depend on `ca`, most recently seen first. */

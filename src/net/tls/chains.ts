@@ -37,6 +37,17 @@ export function peerChain(socket: TLSSocket): X509Certificate[] {
   return chain;
 }
 
+/**
+ * Returns OpenSSL's name for the error in the other side's chain, or undefined if there is none. If
+ * the socket is destroyed, the result of the verification is unknown, and "" makes that a failure.
+ */
+export function verifyErrorOf(socket: TLSSocket): string | undefined {
+  const { _handle } = socket as TLSSocket & {
+    readonly _handle: { verifyError(): { readonly code: string } | null } | null;
+  };
+  return _handle === null ? "" : _handle.verifyError()?.code;
+}
+
 function parseCached(fingerprint: string, der: Buffer): X509Certificate {
   let certificate = parsedCertificates.get(fingerprint);
   if (certificate === undefined) {
@@ -58,8 +69,15 @@ export function parseCertificates(pem: Buffer): X509Certificate[] {
   return blocks.map((block) => new (nodeCrypto().X509Certificate)(block));
 }
 
+const keyIds = new WeakMap<X509Certificate, string>();
+
 /** Identifies a CA by its key, because a successor often has the same subject. */
 export function keyIdOf(certificate: X509Certificate): string {
+  if (!keyIds.has(certificate)) keyIds.set(certificate, exportKey(certificate));
+  return keyIds.get(certificate)!;
+}
+
+function exportKey(certificate: X509Certificate): string {
   try {
     return certificate.publicKey.export({ type: "spki", format: "der" }).toString("base64");
   } catch {

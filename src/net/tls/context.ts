@@ -5,7 +5,7 @@ import { nodeCrypto, nodeTls } from "../lazy-node.ts";
 import { checkOptions, requiresClientCertificate, type TlsOptions } from "./options.ts";
 import { readTlsFile } from "./read-tls-file.ts";
 import { RevocationList } from "./revocation.ts";
-import { arrangeCas, type TrustStore } from "./trust-store.ts";
+import { arrangeCas, type TrustHints, type TrustStore, unarranged } from "./trust-store.ts";
 
 /** The last line of a PEM block. */
 const PEM_END = /-----END [A-Z0-9 ]+-----/;
@@ -57,9 +57,9 @@ export function contextOptions(
 ): ContextOptions {
   const { certFile, keyFile, trustedCaFile = "", cipherSuites = [] } = tls;
   const maxVersion = parseTlsVersion(tls.maxVersion ?? "");
-  const bundle = verifiesRemote ? trustedCas(trustedCaFile) : undefined;
   const pair = certFile === "" && keyFile === "" ? undefined : readPair(certFile, keyFile);
-  const trust = bundle && arrangeCas(bundle, { nowMs, ownPem: pair?.cert, previous });
+  const hints = { nowMs, ownPem: pair?.cert, previous };
+  const trust = verifiesRemote ? trustStoreOf(trustedCaFile, hints) : undefined;
   const ca = trust?.pem;
   const minVersion = parseTlsVersion(tls.minVersion ?? "") ?? "TLSv1.2";
   // OpenSSL rejects a security level without any TLS 1.2 suite, so exclude TLS 1.2 by its version.
@@ -123,8 +123,10 @@ function readPem(path: string): Buffer {
   return content;
 }
 
-function trustedCas(trustedCaFile: string): Buffer {
-  return trustedCaFile === "" ? systemCas() : readCaBundle(trustedCaFile);
+/** The system's CAs are all roots, and would take too long to parse a second time. */
+function trustStoreOf(trustedCaFile: string, hints: TrustHints): TrustStore {
+  if (trustedCaFile === "") return unarranged(systemCas());
+  return arrangeCas(readCaBundle(trustedCaFile), hints);
 }
 
 /** @throws Error if the file is unreadable, is partially written or has no certificate */

@@ -12,6 +12,7 @@ import { silentLogger } from "../../base/log.ts";
 import { MAX_DISCONNECTED_CLIENTS } from "./ca-users.ts";
 import { ExpiryMonitor } from "./expiry-monitor.ts";
 import type { TlsOptions } from "./options.ts";
+import { UNTRUSTED_CLIENT } from "./tls-error-text.ts";
 
 const DAY_MS = 24 * 3600 * 1000;
 
@@ -138,6 +139,23 @@ test("only the client certificates that expire first are reported", () => {
     monitor.trackClient(new Socket(), [new X509Certificate(authority.issue("app", { days }).cert)]);
   }
   assert.deepEqual(daysLeft(monitor), ["client CN=app 3", "client CN=app 5", "client CN=app 6"]);
+});
+
+test("a client whose CA has been retired is recognized by its address", () => {
+  const monitor = new ExpiryMonitor(new SteppedClock(Date.now()), silentLogger);
+  const [old, next, trustedCaFile] = rotation();
+  monitor.add("client", { ...next.issue("member"), trustedCaFile });
+  const socket = Object.assign(new EventEmitter(), { remoteAddress: "10.0.0.1" });
+  monitor.trackClient(socket as Socket, [new X509Certificate(old.issue("shop").cert)]);
+  const nameAt = (address: string, reason = UNTRUSTED_CLIENT) =>
+    monitor.knownClientName([], { address, reason });
+  assert.equal(nameAt("10.0.0.1"), undefined);
+  writeFileSync(trustedCaFile, next.cert);
+  assert.deepEqual(
+    [nameAt("10.0.0.1"), nameAt("10.0.0.2"), nameAt("10.0.0.1", "EOF")],
+    ["shop", undefined, undefined],
+  );
+  monitor.close();
 });
 
 test("a CA is in use until its clients have connected with other certificates, or are forgotten", () => {

@@ -17,6 +17,7 @@ import { KeyedMap, KeyedSet } from "../../base/keyed-map.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Timer } from "../../io/io.ts";
 import { type CaClients, CaUsers } from "./ca-users.ts";
+import { commonNameOf } from "./certificate-checks.ts";
 import {
   isSignedBy,
   leadsTo,
@@ -27,6 +28,7 @@ import {
 } from "./chains.ts";
 import { checkTlsFiles } from "./context.ts";
 import type { TlsOptions } from "./options.ts";
+import { UNTRUSTED_CLIENT } from "./tls-error-text.ts";
 import { WatchedFiles } from "./watched-files.ts";
 
 const DAY_MS = 24 * 3600 * 1000;
@@ -142,14 +144,17 @@ export class ExpiryMonitor {
     });
   }
 
-  /** Reports whether a trusted CA has signed the chain, or had until the CA was retired. */
-  isKnownClient(chain: readonly X509Certificate[], address: string): boolean {
-    const [certificate] = chain;
-    if (certificate === undefined) return false;
-    return (
-      this.#caUsers.has(certificate, address) ||
-      signersOf(chain, this.#bundleOf("client")).length > 0
-    );
+  /**
+   * Returns the common name of a rejected client if a trusted CA has signed its chain, or had until
+   * the CA was retired. An untrusted chain is not available, so its client is known by `address`.
+   */
+  knownClientName(
+    chain: readonly X509Certificate[],
+    { address, reason }: { readonly address: string; readonly reason: string },
+  ): string | undefined {
+    const bundle = this.#bundleOf("client");
+    if (reason === UNTRUSTED_CLIENT) return this.#caUsers.retiredClientAt(address, bundle);
+    return signersOf(chain, bundle).length > 0 ? commonNameOf(chain[0]!) : undefined;
   }
 
   /** Returns, for each file of each port, the certificate in use that expires first. */

@@ -2,8 +2,9 @@
 // clients.
 
 import assert from "node:assert/strict";
-import { generateKeyPairSync } from "node:crypto";
+import { createCipheriv, createHmac, generateKeyPairSync } from "node:crypto";
 import dns from "node:dns/promises";
+import { once } from "node:events";
 import { mkdtempSync, readFileSync, writeFileSync } from "node:fs";
 import {
   type AddressInfo,
@@ -13,8 +14,9 @@ import {
   type Socket,
 } from "node:net";
 import { join } from "node:path";
+import { duplexPair } from "node:stream";
 import { after, test } from "node:test";
-import { type ConnectionOptions, connect, createSecureContext, type TLSSocket } from "node:tls";
+import { type ConnectionOptions, connect, createSecureContext, TLSSocket } from "node:tls";
 import { SteppedClock } from "../../../test/support/manual-clock.ts";
 import { CertificateAuthority, type Identity } from "../../../test/support/net/authority.ts";
 import { findRoot } from "../../../test/support/repository.ts";
@@ -27,6 +29,7 @@ import { checkTlsFiles } from "./context.ts";
 import { HandshakeQueue } from "./handshake-queue.ts";
 import type { TlsOptions } from "./options.ts";
 import { generateCert } from "./self-cert.ts";
+import { UNTRUSTED_CLIENT } from "./tls-error-text.ts";
 
 const root = temporaryDirectory("secured");
 
@@ -256,6 +259,25 @@ test("a certificate that names a trusted CA but was signed with another key is r
   assert.equal(await testPort.connect({ ...forged, cert: forged.cert + impostor.cert }), undefined);
 });
 
+test("a chain that no trusted CA has signed ends the handshake, and is never read", async (t) => {
+  const testPort = await new TestPort({ trustedCaFile: authority.certFile }).open();
+  const impostor = new CertificateAuthority(mkdtempSync(join(root, "impostor-")));
+  const forged = impostor.issue("root", { hosts: [], days: -1 });
+  const stranger = new CertificateAuthority(root, "stranger").issue("stranger");
+  const { mock } = t.mock.method(TLSSocket.prototype, "getPeerCertificate");
+  for (const { cert, key } of [
+    forged,
+    { ...forged, cert: forged.cert + impostor.cert },
+    stranger,
+  ]) {
+    const socket = connect({ port: testPort.port, cert, key, rejectUnauthorized: false });
+    await assert.rejects(once(socket, "data"), /SSL alert number/);
+  }
+  await until(() => testPort.rejections.length === 3);
+  assert.deepEqual(new Set(testPort.rejections), new Set([UNTRUSTED_CLIENT]));
+  assert.equal(mock.callCount(), 0);
+});
+
 test("a client certificate cannot act as a CA", async () => {
   const testPort = await new TestPort({ trustedCaFile: authority.certFile }).open();
   const { cert, key } = generateCert({
@@ -359,11 +381,11 @@ test("a trusted CA is revoked only by its own issuer's list", async () => {
 
 test("the certificates that a rejected client sends do not stay in memory", async () => {
   const testPort = await new TestPort({ trustedCaFile: authority.certFile }).open();
-  const stranger = new CertificateAuthority(root, "stranger").issue("stranger");
+  const expired = authority.issue("expired", { days: -1 });
   const secureContext = createSecureContext({
     ca: authority.cert,
-    key: stranger.key,
-    cert: stranger.cert.repeat(150),
+    key: expired.key,
+    cert: expired.cert.repeat(150),
   });
   const rssAfter = async (count: number): Promise<number> => {
     for (let i = 0; i < count; i++) await testPort.connect(undefined, { secureContext });
@@ -407,6 +429,56 @@ test("TLS renegotiation is rejected", async () => {
   const closed = new Promise((resolve) => socket.on("close", resolve));
   socket.renegotiate({}, () => {});
   await closed;
+});
+
+/** Returns `count` KeyUpdate records, each encrypted with the key that follows the previous one. */
+function keyUpdates(trafficSecret: Buffer, count: number): Buffer {
+  const expand = (secret: Buffer, label: string, length: number): Buffer => {
+    const name = Buffer.from(`tls13 ${label}`);
+    const info = Buffer.from([0, length, name.length, ...name, 0, 1]);
+    return createHmac("sha256", secret).update(info).digest().subarray(0, length);
+  };
+  const header = Buffer.from([23, 3, 3, 0, 22]);
+  const message = Buffer.from([24, 0, 0, 1, 0, 22]);
+  const parts: Buffer[] = [];
+  for (let at = 0, secret = trafficSecret; at < count; at++) {
+    const cipher = createCipheriv(
+      "aes-128-gcm",
+      expand(secret, "key", 16),
+      expand(secret, "iv", 12),
+    );
+    parts.push(header, cipher.setAAD(header).update(message), cipher.final(), cipher.getAuthTag());
+    secret = expand(secret, "traffic upd", 32);
+  }
+  return Buffer.concat(parts);
+}
+
+const skip = process.versions.openssl.startsWith("3.0.") && "OpenSSL 3.0 reports no key updates";
+
+test("a flood of key updates closes the connection, but a few do not", { skip }, async () => {
+  const testPort = await new TestPort().open();
+  for (const [count, isClosed] of [
+    [100, false],
+    [2000, true],
+  ] as const) {
+    const accepted = new Promise<Socket>((resolve) => (testPort.serve = resolve));
+    // The records are written below the client's own TLS layer.
+    const raw = dial(testPort.port, "127.0.0.1").on("error", () => {});
+    const [inner, outer] = duplexPair();
+    raw.pipe(outer).pipe(raw);
+    const lines: string[] = [];
+    connect({ socket: inner, rejectUnauthorized: false, ciphers: "TLS_AES_128_GCM_SHA256" })
+      .on("keylog", (line) => lines.push(`${line}`.trim()))
+      .on("error", () => {});
+    const socket = (await accepted).resume();
+    let seenCount = 0;
+    socket.on("keylog", () => seenCount++);
+    const secret = lines.find((line) => line.startsWith("CLIENT_TRAFFIC_SECRET_0"))!.split(" ")[2]!;
+    raw.write(keyUpdates(Buffer.from(secret, "hex"), count));
+    await until(() => socket.destroyed || seenCount === count);
+    assert.equal(socket.destroyed, isClosed);
+    raw.destroy();
+  }
 });
 
 test("a client that connects and sends nothing is disconnected, and delays no other client", async () => {

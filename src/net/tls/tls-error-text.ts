@@ -47,11 +47,15 @@ const chainTexts: Readonly<Record<string, string>> = {
   PATH_LENGTH_EXCEEDED: "too many intermediates for path length constraint",
 };
 
+/** The reason for rejecting a client whose chain does not lead to a trusted CA. */
+export const UNTRUSTED_CLIENT: string = verificationError(`x509: ${UNKNOWN_AUTHORITY}`);
+
 const NOT_TLS = "tls: first record does not look like a TLS handshake";
 
 /** Descriptions of handshakes rejected locally, by Node error code. */
 const handshakeTexts: Readonly<Record<string, string>> = {
   ERR_TLS_HANDSHAKE_TIMEOUT: "i/o timeout",
+  ERR_SSL_CERTIFICATE_VERIFY_FAILED: UNTRUSTED_CLIENT,
   ERR_SSL_HTTP_REQUEST: NOT_TLS,
   ERR_SSL_WRONG_VERSION_NUMBER: NOT_TLS,
   ERR_SSL_PACKET_LENGTH_TOO_LONG: NOT_TLS,

@@ -21,21 +21,21 @@ import { PEM_CERTIFICATE_PATTERN } from "./certificate-checks.ts";
 import { isSignedBy, keyIdOf, subjectText } from "./chains.ts";
 
 /**
- * A larger bundle is a list of public CAs, which would take too long to parse a second time.
- * @atLeast 2 A CA rotation needs the old and the new CA.
+ * How many replaced CA certificates a reload keeps.
+ * @atLeast 2 A CA can be renewed twice before its first certificate expires.
  */
-const MAX_ARRANGED_CAS = 32;
+const MAX_RENEWED_CAS = 32;
 
 export interface TrustStore {
   /** The bundle to pass to OpenSSL. */
   readonly pem: Buffer;
-  /** Its CAs in order, or none if it is malformed or too large to arrange. */
+  /** Its CAs in order, or none if it has not been arranged. */
   readonly cas: readonly X509Certificate[];
   /** The Unix time after which the bundle must be arranged again, or Infinity. */
   readonly staleAfterMs: number;
 }
 
-interface TrustHints {
+export interface TrustHints {
   readonly nowMs: number;
   /** This side's own certificate chain. The other side's was probably issued in the same way. */
   readonly ownPem: Buffer | undefined;
@@ -56,7 +56,7 @@ export function arrangeCas(bundle: Buffer, { nowMs, ownPem, previous }: TrustHin
   const renewed = earlier
     .filter((old) => !listed.some((ca) => ca.raw.equals(old.raw)))
     .filter((old) => listed.some((ca) => isSameCa(ca, old)))
-    .slice(0, MAX_ARRANGED_CAS);
+    .slice(0, MAX_RENEWED_CAS);
   const expiryMs = (ca: X509Certificate): number =>
     ca.subject === ca.issuer && listed.includes(ca)
       ? Number.POSITIVE_INFINITY
@@ -66,7 +66,7 @@ export function arrangeCas(bundle: Buffer, { nowMs, ownPem, previous }: TrustHin
     nowMs,
   );
   // Node would replace an empty bundle with its own public CAs.
-  if (usable.length === 0) return { pem: bundle, cas: [], staleAfterMs: Number.POSITIVE_INFINITY };
+  if (usable.length === 0) return unarranged(bundle);
 
   const ownChain = ownPem !== undefined && usable.length > 1 ? parse(ownPem) : [];
   const ranked = usable.map((ca) => {
@@ -87,6 +87,10 @@ export function arrangeCas(bundle: Buffer, { nowMs, ownPem, previous }: TrustHin
     cas,
     staleAfterMs: minOf(cas.map(expiryMs), Number.POSITIVE_INFINITY),
   };
+}
+
+export function unarranged(bundle: Buffer): TrustStore {
+  return { pem: bundle, cas: [], staleAfterMs: Number.POSITIVE_INFINITY };
 }
 
 /** Drops each cross-signed copy on a cycle whose key is also listed as a valid root. */
@@ -142,7 +146,6 @@ function hasSameKey(a: X509Certificate, b: X509Certificate): boolean {
 
 function parse(pem: Buffer): X509Certificate[] {
   const blocks = pem.toString("latin1").match(PEM_CERTIFICATE_PATTERN) ?? [];
-  if (blocks.length > MAX_ARRANGED_CAS) return [];
   try {
     return blocks.map((block) => new (nodeCrypto().X509Certificate)(block));
   } catch {

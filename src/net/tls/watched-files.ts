@@ -13,6 +13,7 @@ import { parseCertificates } from "./chains.ts";
 import { type ContextOptions, contextOptions } from "./context.ts";
 import type { TlsOptions } from "./options.ts";
 import type { TrustStore } from "./trust-store.ts";
+import { stopAtUntrustedChains } from "./untrusted-chains.ts";
 
 /** Running out of file descriptors says nothing about the files. */
 const TRANSIENT_CODES: readonly (string | undefined)[] = ["EMFILE", "ENFILE"];
@@ -119,6 +120,7 @@ export class ReloadingTlsContext {
         const previous = this.#trust;
         const options = contextOptions(tls, verifiesRemote, { nowMs: clock.wallMs(), previous });
         const partial = createPartialContext(tls, options);
+        stopAtUntrustedChains(partial.context);
         this.#trust = options.trust;
         this.#cas = undefined;
         this.#staleAfterMs = options.trust?.staleAfterMs ?? Number.POSITIVE_INFINITY;

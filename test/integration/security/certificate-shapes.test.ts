@@ -195,6 +195,7 @@ test("CAs that have cross-signed each other work if one of them is also listed a
   const crossed = [issue("a", CA, { by: b, key: a.key }), issue("b", CA, { by: a, key: b.key })];
   const leaves = [a, b].map((by) => issue("leaf", LEAF, { by }));
   assert.throws(() => memberContext(filesOf(leaves[0]!, ...crossed)), /have signed each other/);
-  const context = memberContext(filesOf(leaves[0]!, ...crossed, b)).current();
+  const others = Array.from({ length: 40 }, (_, at) => issue(`other${at}`, CA));
+  const context = memberContext(filesOf(leaves[0]!, ...crossed, b, ...others)).current();
   for (const leaf of leaves) assert.ok(await accepts(context, leaf));
 });
