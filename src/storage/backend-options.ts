@@ -24,7 +24,7 @@ export interface BackendOptions {
    * down. Default: `OVERLOAD_BYTES`.
    */
   readonly overloadBytes?: number | undefined;
-  /** Makes each commit refill the file's reserve (see `RESERVE_BYTES`). Default: false. */
+  /** Makes each commit refill the file's reserve (see `MIN_RESERVE_BYTES`). Default: false. */
   readonly keepsReserve?: boolean | undefined;
   /**
    * If the file has no stored freelist, a scan rebuilds it. For a file of at least this size, the

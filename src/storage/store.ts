@@ -30,7 +30,7 @@ const GROWTH_BYTES = 16 << 20;
  * continue when another program fills the disk (server/admission/budgets.ts).
  * @atLeast 262_144 Half of it must hold the pages of a commit, which tests do not shrink.
  */
-export const RESERVE_BYTES: number = 16 << 20;
+export const MIN_RESERVE_BYTES: number = 16 << 20;
 const MIN_FILE_BYTES = 32 << 10;
 /**
  * Bytes truncated per step. This is bounded because the next commit waits for the truncation.
@@ -165,7 +165,7 @@ export class Store {
 
   /** Reports whether the reserve is complete in a file of `pageCount` pages. */
   hasReserve(pageCount: number): boolean {
-    return pageCount * this.db.pageSize + RESERVE_BYTES <= this.#reserveEndBytes;
+    return pageCount * this.db.pageSize + MIN_RESERVE_BYTES <= this.#reserveEndBytes;
   }
 
   /**
@@ -175,9 +175,9 @@ export class Store {
   refillReserve(pageCount: number): void {
     if (!this.hasReserve(pageCount)) {
       const usedBytes = pageCount * this.db.pageSize;
-      const stepBytes = RESERVE_BYTES / 4;
+      const stepBytes = MIN_RESERVE_BYTES / 4;
       let endBytes = Math.max(usedBytes, this.#reserveEndBytes);
-      while (endBytes < usedBytes + 2 * RESERVE_BYTES && this.file.reserve(endBytes, stepBytes))
+      while (endBytes < usedBytes + 2 * MIN_RESERVE_BYTES && this.file.reserve(endBytes, stepBytes))
         endBytes += stepBytes;
       this.#reserveEndBytes = endBytes;
     }
@@ -189,12 +189,12 @@ export class Store {
    * `done`. Returns false and does not call `done` if there is little unused space or `isAllowed`
    * returns false. This method must not be called during a commit.
    *
-   * With `keepsReserve`, even a small file keeps `RESERVE_BYTES` of the blocks that it has, because
-   * another program could take them before the reserve is refilled.
+   * With `keepsReserve`, even a small file keeps `MIN_RESERVE_BYTES` of the blocks that it has,
+   * because another program could take them before the reserve is refilled.
    */
   truncateStep(keepsReserve: boolean, isAllowed: () => boolean, done: () => void): boolean {
     const neededBytes = (this.db.neededPageCount + 1) * this.db.pageSize;
-    const lengthBytes = keepsReserve ? neededBytes + RESERVE_BYTES : fileLengthFor(neededBytes);
+    const lengthBytes = keepsReserve ? neededBytes + MIN_RESERVE_BYTES : fileLengthFor(neededBytes);
     const excessBytes = this.#fileSizeBytes - lengthBytes;
     // Keep up to one growth increment of unused space. Otherwise the file would have to grow again
     // soon after the truncation.

@@ -36,7 +36,7 @@ class Fixture {
     },
   };
   readonly proposals: Proposals;
-  readonly budget = { pressure: 0, shortageFor: (): Shortage | undefined => undefined };
+  readonly budget = { historyRatio: 0, shortageFor: (): Shortage | undefined => undefined };
   readonly flowControl = { slowdown: 0, minBytesPerMs: 1 };
   readonly writeQueue: WriteQueue;
   readonly #admission: Admission;
@@ -93,8 +93,8 @@ class Fixture {
   }
 
   /** Also uses up the small writes' minimum rate, with a write that is not recorded. */
-  exceedHistoryBudget(pressure: number): void {
-    this.budget.pressure = pressure;
+  exceedHistoryBudget(historyRatio: number): void {
+    this.budget.historyRatio = historyRatio;
     this.flowControl.minBytesPerMs = 0.001;
     this.write(Put, "", { settle() {}, fail() {} });
     this.entries.length = 0;
@@ -158,7 +158,7 @@ test("writes wait for space in arrival order, and only deletes overtake them", (
   fixture.write(DeleteRange, "<delete>");
   fixture.pass(100);
   assert.deepEqual(fixture.proposed, ["<delete>"]);
-  fixture.budget.pressure = 1;
+  fixture.budget.historyRatio = 1;
   fixture.pass(10);
   assert.deepEqual(fixture.proposed, ["<delete>", "<large>", "<small>"]);
   assert.equal(waiter.proposedAtMs, arrivedAtMs, "the wait counts toward the latency");

@@ -21,7 +21,7 @@
 
 import { GUARANTEED_QUOTA_RATIO } from "../../state/accounting/quota.ts";
 import { DEFAULT_PAGE_SIZE } from "../../storage/bolt/page.ts";
-import { RESERVE_BYTES } from "../../storage/store.ts";
+import { MIN_RESERVE_BYTES } from "../../storage/store.ts";
 
 /** The share of the quota that history gets in any case, so that paged lists keep working. */
 const MIN_HISTORY_RATIO = 0.05;
@@ -38,8 +38,8 @@ const PAGE_FACTOR = 2;
  */
 const LARGE_LEAF_RECORDS = 4;
 /**
- * The share of the history that a disk could hold which it keeps without a retention. Three times
- * the history's size then stays free, for a second database and a longer WAL.
+ * Without a retention, history may take this share of what the disk could hold. Because it counts
+ * twice in pages, three times its size then stays free, for a second database and a longer WAL.
  */
 const COMFORTABLE_DISK_RATIO = 0.4;
 /**
@@ -89,35 +89,60 @@ export interface DiskBudgets {
   readonly isFull: boolean;
 }
 
-export function diskBudgets(disk: DiskMeasurements): DiskBudgets {
-  const { segmentBytes } = disk;
-  const freeBytes = disk.isRefillRefused ? 0 : disk.freeBytes;
-  const hasSeparateWal = Math.abs(disk.walFreeBytes - disk.freeBytes) > segmentBytes;
-  // On a shared disk, each write goes to the WAL once, and to the pages `PAGE_FACTOR` times.
-  // Neither can count on the space that the other may allocate in advance at any time.
-  const shareOf = (takenBytes: number): number =>
-    Math.max(0, freeBytes - takenBytes) / (1 + PAGE_FACTOR);
-  const refillBytes = Math.max(0, 2 * RESERVE_BYTES - disk.reserveBytes);
-  const walShareBytes = hasSeparateWal ? disk.walFreeBytes : shareOf(refillBytes);
-  const pageShareBytes = hasSeparateWal ? freeBytes : PAGE_FACTOR * shareOf(segmentBytes);
-  const tailBytes = disk.reserveBytes - PAGE_FACTOR * disk.uncommittedBytes;
-  // The last half of the reserve is for deletes and compactions.
-  const tailForPutsBytes = tailBytes - RESERVE_BYTES / 2;
-  const walHeadroomBytes = disk.walReserveBytes + walShareBytes - LOG_RESERVE_RATIO * segmentBytes;
-  const roomBytes = tailForPutsBytes + freeBytes + disk.freePageBytes;
-  const capacityBytes = disk.historyBytes + roomBytes / PAGE_FACTOR;
-  const comfortableHistoryBytes = Math.max(1, COMFORTABLE_DISK_RATIO * capacityBytes);
+export function diskBudgets(measured: DiskMeasurements): DiskBudgets {
+  const hasSeparateWal =
+    Math.abs(measured.walFreeBytes - measured.freeBytes) > measured.segmentBytes;
+  const disk = measured.isRefillRefused ? { ...measured, freeBytes: 0 } : measured;
+  const { freeBytes, segmentBytes } = disk;
   const reclaimableBytes = freeBytes + disk.freePageBytes + disk.historyBytes;
-  const marginBytes = (LOW_DISK_SEGMENTS * segmentBytes) / PAGE_FACTOR;
+  const walFreeBytes = hasSeparateWal ? disk.walFreeBytes : Infinity;
   return {
-    commitBytes: tailBytes + freeBytes,
-    headroomBytes: Math.min((tailForPutsBytes + pageShareBytes) / PAGE_FACTOR, walHeadroomBytes),
+    commitBytes: reserveLeftBytes(disk) + freeBytes,
+    headroomBytes: headroomBytes(disk, hasSeparateWal),
+    ...historyLimits(disk),
+    isTight: freeBytes < segmentBytes + disk.fileBytes,
+    isReserveShort: disk.reserveBytes + freeBytes < MIN_RESERVE_BYTES,
+    isFull: Math.min(reclaimableBytes, walFreeBytes) < 2 * segmentBytes,
+  };
+}
+
+/** What is left of the database's reserve once the applied changes have been committed. */
+function reserveLeftBytes(disk: DiskMeasurements): number {
+  return disk.reserveBytes - PAGE_FACTOR * disk.uncommittedBytes;
+}
+
+/** The same, without the last 8 MiB, which are for deletes and compactions. */
+function reserveForPutsBytes(disk: DiskMeasurements): number {
+  return reserveLeftBytes(disk) - MIN_RESERVE_BYTES / 2;
+}
+
+/** Returns the size of the writes that fit into both the database and the WAL. */
+function headroomBytes(disk: DiskMeasurements, hasSeparateWal: boolean): number {
+  const { freeBytes, segmentBytes } = disk;
+  // On a shared disk, the WAL gets a third of the free space and the pages get two thirds, each
+  // after subtracting what the other may preallocate.
+  const thirdAfter = (preallocatedBytes: number): number =>
+    Math.max(0, freeBytes - preallocatedBytes) / (1 + PAGE_FACTOR);
+  const refillBytes = Math.max(0, 2 * MIN_RESERVE_BYTES - disk.reserveBytes);
+  const freeForWalBytes = hasSeparateWal ? disk.walFreeBytes : thirdAfter(refillBytes);
+  const freeForPagesBytes = hasSeparateWal ? freeBytes : PAGE_FACTOR * thirdAfter(segmentBytes);
+  return Math.min(
+    (reserveForPutsBytes(disk) + freeForPagesBytes) / PAGE_FACTOR,
+    disk.walReserveBytes + freeForWalBytes - LOG_RESERVE_RATIO * segmentBytes,
+  );
+}
+
+/** Returns the limits on history, as sizes of records rather than of pages. */
+function historyLimits(
+  disk: DiskMeasurements,
+): Pick<DiskBudgets, "comfortableHistoryBytes" | "maxHistoryBytes"> {
+  const availablePageBytes = reserveForPutsBytes(disk) + disk.freeBytes + disk.freePageBytes;
+  const capacityBytes = disk.historyBytes + availablePageBytes / PAGE_FACTOR;
+  const marginBytes = (LOW_DISK_SEGMENTS * disk.segmentBytes) / PAGE_FACTOR;
+  const comfortableHistoryBytes = Math.max(1, COMFORTABLE_DISK_RATIO * capacityBytes);
+  return {
     comfortableHistoryBytes,
     maxHistoryBytes: Math.max(comfortableHistoryBytes, capacityBytes - marginBytes),
-    isTight: freeBytes < segmentBytes + disk.fileBytes,
-    isReserveShort: disk.reserveBytes + freeBytes < RESERVE_BYTES,
-    isFull:
-      Math.min(reclaimableBytes, hasSeparateWal ? disk.walFreeBytes : Infinity) < 2 * segmentBytes,
   };
 }
 

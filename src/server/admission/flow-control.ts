@@ -35,7 +35,10 @@ const MAX_LAG_SAMPLES = 100;
 const REPORT_INTERVAL_MS = 200;
 /** A report is valid for this long, because its sender may have failed. */
 const REPORT_TTL_MS = 1000;
-/** Writes up to this rate are never delayed. It is enough for 1,000 small writes a second. */
+/**
+ * Writes up to this rate are not delayed for history or flow control. It is enough for 1,000 small
+ * writes a second.
+ */
 const MIN_BYTES_PER_MS = 1024;
 /** Lower pressure delays writes too little to be worth a log message. */
 const MIN_LOGGED_PRESSURE = 0.4;
@@ -64,8 +67,8 @@ export class FlowControl {
   /** The pressure that this member's clients are delayed for, from 0 to 1. */
   slowdown = 0;
   /**
-   * The write rate up to which no write is delayed. It is below `MIN_BYTES_PER_MS` only if the
-   * allowance for compaction debt is tiny, as in simulations.
+   * See `MIN_BYTES_PER_MS`. It is lower only if the allowance for compaction debt is tiny, as in
+   * simulations.
    */
   readonly minBytesPerMs: number;
   readonly #deps: FlowControlDeps;

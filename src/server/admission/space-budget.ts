@@ -11,7 +11,7 @@ import { requestCostBytes } from "../../state/apply.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
-import { RESERVE_BYTES } from "../../storage/store.ts";
+import { MIN_RESERVE_BYTES } from "../../storage/store.ts";
 import { SEGMENT_BYTES } from "../../storage/wal/segment.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -135,7 +135,7 @@ export class SpaceBudget {
     this.update();
   }
 
-  /** Updates the budget behind `pressure`, which is too much work to do for each request. */
+  /** Updates the budget behind `historyRatio`, which is too much work to do for each request. */
   update(): void {
     const { quota, memory } = this.#budgets;
     const diskBytes = Math.max(this.#quorum.historyBytes, this.#extendedBytes);
@@ -164,7 +164,7 @@ export class SpaceBudget {
    * History as a multiple of its budget, or 0 if auto-maintenance will not reduce it. It includes
    * the writes that are not applied yet, because each can turn as much into history.
    */
-  get pressure(): number {
+  get historyRatio(): number {
     const { state, proposals } = this.#deps;
     if (state.quota.countsFile) return 0;
     return (state.mvcc.spaceUsage.historyBytes + proposals.pendingBytes) / this.#delayAboveBytes;
@@ -172,7 +172,7 @@ export class SpaceBudget {
 
   /** True if writes may be waiting for a compaction, or for the next measurement. */
   get isShort(): boolean {
-    return this.pressure >= 1 || this.#headroomBytes < RESERVE_BYTES / 4;
+    return this.historyRatio >= 1 || this.#headroomBytes < MIN_RESERVE_BYTES / 4;
   }
 
   get mustShrink(): boolean {
@@ -212,11 +212,22 @@ export class SpaceBudget {
   ): Shortage | undefined {
     const { state, memory } = this.#deps;
     const error = memory.checkGrowth(field, bytes, start, end);
-    if (error !== null && !memory.isReclaiming) return { error, maxWaitMs: 0 };
-    if (error !== null && !this.#needsNewRevision) return this.#temporary;
+    const shortage = error === null ? undefined : this.#memoryShortage(error);
+    if (shortage !== undefined) return shortage;
     if (state.quota.countsFile || entryBytes <= this.#headroomBytes) return undefined;
-    if (requestCostBytes(field, bytes, start, end) === 0) return undefined;
-    // Disks that could hold a segment of history are filled only by history and writes in flight.
+    return requestCostBytes(field, bytes, start, end) === 0 ? undefined : this.#diskShortage;
+  }
+
+  #memoryShortage(error: RpcError): Shortage | undefined {
+    if (!this.#deps.memory.isReclaiming) return { error, maxWaitMs: 0 };
+    // The write is admitted if the compaction that it would wait for needs a new revision.
+    return this.#needsNewRevision ? undefined : this.#temporary;
+  }
+
+  /**
+   * If the disks have room for a WAL segment's worth of history, a compaction ends the shortage.
+   */
+  get #diskShortage(): Shortage {
     const isTemporary = this.#quorum.historyBytes >= this.#segmentBytes && !this.#disk.isFull;
     return isTemporary ? this.#temporary : FULL_DISK;
   }

@@ -1,7 +1,7 @@
 // Holds the writes that must not be proposed yet. docs/internals/admission.md has the whole table.
 //
-// Only a shortage can fail a write: memory or the disks cannot take it (`SpaceBudget.shortageFor`).
-// It waits in a lane of its own, so that the writes that do fit can pass it.
+// A write that memory or the disks cannot take (`SpaceBudget.shortageFor`) waits in a lane of its
+// own, so that the writes that do fit can pass it. It fails if the shortage lasts.
 //
 // The other three reasons delay a write, and then let it go:
 //
@@ -33,7 +33,10 @@ import type { BulkWindow } from "./bulk-window.ts";
 import type { FlowControl } from "./flow-control.ts";
 import { MAX_SPACE_WAIT_MS, type SpaceBudget } from "./space-budget.ts";
 
-/** Maximum length of the queue. Further writes that need space are rejected immediately. */
+/**
+ * Maximum length of the queue. Further writes fail if they would wait for a shortage or for
+ * history. The other delays are skipped.
+ */
 const MAX_WAITING_WRITES = 5000;
 /** How often to check the waiting writes. A compaction frees some space with each commit. */
 const RETRY_MS = 5;
@@ -59,7 +62,7 @@ interface WriteQueueDeps {
   readonly clock: Clock;
   readonly tasks: TaskScope;
   readonly proposals: Pick<Proposals, "propose">;
-  readonly budget: Pick<SpaceBudget, "pressure" | "shortageFor">;
+  readonly budget: Pick<SpaceBudget, "historyRatio" | "shortageFor">;
   readonly bulkWindow: Pick<BulkWindow, "isBulk" | "isOpen">;
   readonly flowControl: Pick<FlowControl, "slowdown" | "minBytesPerMs">;
   /** Flow control does not add writes to a queue of this size. */
@@ -88,7 +91,7 @@ export class WriteQueue {
   /** `#drain` is running whenever a lane is not empty. */
   readonly #small = new Lane();
   readonly #bulk = new Lane();
-  readonly #short = new Lane();
+  readonly #shortage = new Lane();
   #sizeBytes = 0;
   #isDraining = false;
 
@@ -106,7 +109,7 @@ export class WriteQueue {
   }
 
   get isWaitingForSpace(): boolean {
-    return this.#short.writes.length > 0 || (this.#length > 0 && this.#spaceDelayMs > 0);
+    return this.#shortage.writes.length > 0 || (this.#length > 0 && this.#historyDelayMs > 0);
   }
 
   /** Reports whether the request has to go through `add`. Call it once for each request. */
@@ -119,27 +122,29 @@ export class WriteQueue {
   ): boolean {
     const { flowControl, maxDelayedBytes } = this.#deps;
     const lane = this.#laneOf(entryBytes);
-    const fits = this.#spaceDelayMs === 0;
+    const isHistoryWithinBudget = this.#historyDelayMs === 0;
     const isFirst = lane.writes.length === 0;
-    if (fits && isFirst && flowControl.slowdown === 0 && this.#isOpen(lane)) return false;
+    const isFlowing = flowControl.slowdown === 0 && this.#isOpen(lane);
+    if (isHistoryWithinBudget && isFirst && isFlowing) return false;
     if (requestCostBytes(field, bytes, start, end) === 0) return false;
     // Only the delay for history is worth the risk that a full queue rejects the write.
-    if (fits && (this.isFull || this.#sizeBytes + entryBytes > maxDelayedBytes)) return false;
+    const isCrowded = this.isFull || this.#sizeBytes + entryBytes > maxDelayedBytes;
+    if (isHistoryWithinBudget && isCrowded) return false;
     return !isFirst || !this.#tryPass(lane, entryBytes, /* waitedMs */ 0);
   }
 
-  add(write: Omit<WaitingWrite, "arrivedAtMs">, isShort: boolean): void {
+  add(write: Omit<WaitingWrite, "arrivedAtMs">, hasShortage: boolean): void {
     const { clock, tasks } = this.#deps;
     assert(!this.isFull, "a write was added to the full write queue", this.#length);
     assert(!tasks.isCanceled, "a write was added to the write queue of a stopped member");
-    const lane = isShort ? this.#short : this.#laneOf(write.entryBytes);
+    const lane = hasShortage ? this.#shortage : this.#laneOf(write.entryBytes);
     lane.writes.push({ ...write, arrivedAtMs: clock.monotonicMs() });
     this.#sizeBytes += write.entryBytes;
     if (!this.#isDraining) tasks.spawn("waiting writes", this.#drain());
   }
 
   get #length(): number {
-    return this.#small.writes.length + this.#bulk.writes.length + this.#short.writes.length;
+    return this.#small.writes.length + this.#bulk.writes.length + this.#shortage.writes.length;
   }
 
   #laneOf(entryBytes: number): Lane {
@@ -151,26 +156,26 @@ export class WriteQueue {
   }
 
   /**
-   * Reports whether the three delays let a lane's first write pass. Like ZFS's
-   * write throttle, flow control sets a delay instead of a rate, because a delay needs no estimate
-   * of what the clients want or the hardware can do. The curve is cubic, because throttling a few
-   * clients takes a delay of milliseconds, and throttling a thousand takes most of a second.
+   * Reports whether the three delays let a lane's first write pass. Like ZFS's write throttle, flow
+   * control sets a delay instead of a rate, because a delay needs no estimate of what the clients
+   * want or the hardware can do. The curve is cubic, because throttling a few clients takes a delay
+   * of milliseconds, and throttling a thousand takes most of a second.
    */
   #tryPass(lane: Lane, entryBytes: number, waitedMs: number): boolean {
     const { clock, flowControl } = this.#deps;
     if (!this.#isOpen(lane) && waitedMs < MAX_FLOW_WAIT_MS) return false;
     const flowDelayMs = MAX_FLOW_WAIT_MS * flowControl.slowdown ** 3;
-    if (waitedMs >= Math.max(flowDelayMs, this.#spaceDelayMs)) return true;
+    if (waitedMs >= Math.max(flowDelayMs, this.#historyDelayMs)) return true;
     return lane.tryTake(entryBytes, flowControl.minBytesPerMs, clock.monotonicMs());
   }
 
-  get #spaceDelayMs(): number {
-    const excess = this.#deps.budget.pressure - 1;
+  get #historyDelayMs(): number {
+    const excess = this.#deps.budget.historyRatio - 1;
     return excess > 0 ? MAX_SPACE_WAIT_MS * Math.min(1, excess) : 0;
   }
 
   *#drain(): Task {
-    const lanes = [this.#short, this.#small, this.#bulk];
+    const lanes = [this.#shortage, this.#small, this.#bulk];
     this.#isDraining = true;
     try {
       while (this.#length > 0) {
@@ -201,7 +206,7 @@ export class WriteQueue {
     const shortage = budget.shortageFor(field, request, 0, request.length, entryBytes);
     if (shortage !== undefined) {
       if (waitedMs >= shortage.maxWaitMs) this.#takeFirst(lane).waiter.fail(shortage.error);
-      else if (lane !== this.#short) this.#short.writes.push(lane.writes.shift()!);
+      else if (lane !== this.#shortage) this.#shortage.writes.push(lane.writes.shift()!);
       else return false;
       return true;
     }

@@ -10,7 +10,7 @@ import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { setLimits } from "../../../test/support/limits.ts";
 import { PeerError } from "../../io/peer-error.ts";
-import { RESERVE_BYTES } from "../../storage/store.ts";
+import { MIN_RESERVE_BYTES } from "../../storage/store.ts";
 import { encodePutRequest } from "../../wire/generated/messages/rpc-kv.ts";
 import { encodeLeaseGrantRequest } from "../../wire/generated/messages/rpc-lease.ts";
 import { encodeCompactionRequest } from "../../wire/generated/messages/rpc-txn.ts";
@@ -111,7 +111,9 @@ function timedPut(cluster: TestCluster, at: number): [string | undefined, number
 
 /** Lets a test use up the database's reserve with few writes. */
 function useSmallReserve(context: TestContext): void {
-  setLimits({ values: { "store.ts:RESERVE_BYTES": 1 << 20, "store.ts:GROWTH_BYTES": 1 << 18 } });
+  setLimits({
+    values: { "store.ts:MIN_RESERVE_BYTES": 1 << 20, "store.ts:GROWTH_BYTES": 1 << 18 },
+  });
   context.after(() => setLimits());
 }
 
@@ -324,11 +326,11 @@ test("automatic shrinking keeps disk space in reserve, and a client's defrag rel
   const { backend, defragmenter } = cluster.member(1);
   write(cluster, 0.7);
   cluster.world.runFor(12 * MINUTE_MS);
-  assert.ok(backend.sizeBytes < 100_000 && backend.reserveBytes >= RESERVE_BYTES);
+  assert.ok(backend.sizeBytes < 100_000 && backend.reserveBytes >= MIN_RESERVE_BYTES);
   defragmenter.request(assert.ifError);
   assert.ok(cluster.until(() => backend.reserveBytes < 200_000));
   cluster.world.runFor(11_000);
-  assert.ok(backend.reserveBytes >= RESERVE_BYTES);
+  assert.ok(backend.reserveBytes >= MIN_RESERVE_BYTES);
 });
 
 test("status shows how far back history goes, with a notice while that is too short", async () => {

@@ -92,7 +92,7 @@ interface CompactorDeps {
   readonly state: Pick<State, "alarms" | "compaction" | "mvcc">;
   readonly backend: Backend;
   readonly debtAllowanceBytes: number;
-  readonly budget: Pick<SpaceBudget, "tightest" | "pressure" | "maxDeletionsPerCommit">;
+  readonly budget: Pick<SpaceBudget, "tightest" | "historyRatio" | "maxDeletionsPerCommit">;
   readonly memory: Pick<MemoryAdmission, "maxHistoryBytes">;
   /** Reports whether writes are waiting for the space that compaction frees. */
   readonly hasWaitingWrites: () => boolean;
@@ -262,7 +262,7 @@ export class Compactor {
     this.#expediteCount > 0 ||
     this.#applyPause !== undefined ||
     this.#debtBytes > this.#deps.debtAllowanceBytes ||
-    this.#deps.budget.pressure > 1 ||
+    this.#deps.budget.historyRatio > 1 ||
     this.#deps.hasWaitingWrites();
 
   *#run(): Task {

@@ -12,7 +12,7 @@
 
 import { humanSize, percent } from "../../base/human-size.ts";
 import type { HistoryCut } from "../../state/mvcc/history-size.ts";
-import { RESERVE_BYTES } from "../../storage/store.ts";
+import { MIN_RESERVE_BYTES } from "../../storage/store.ts";
 import type { HistoryBudget } from "../admission/space-budget.ts";
 
 /**
@@ -162,7 +162,7 @@ function reasonToShrink(inputs: PolicyInputs): string | undefined {
 }
 
 function refillsReserve({ isReserveShort }: PolicyInputs, freedBytes: number): boolean {
-  return isReserveShort && freedBytes >= MIN_GAIN * RESERVE_BYTES;
+  return isReserveShort && freedBytes >= MIN_GAIN * MIN_RESERVE_BYTES;
 }
 
 function reasonToRepack(inputs: PolicyInputs): string | undefined {

@@ -14,7 +14,7 @@ import {
   minLeaseTtlSeconds,
 } from "../../../src/server/options.ts";
 import { WAL_RESERVE_BYTES } from "../../../src/storage/disk-space.ts";
-import { RESERVE_BYTES } from "../../../src/storage/store.ts";
+import { MIN_RESERVE_BYTES } from "../../../src/storage/store.ts";
 import { memberOptions } from "../member-options.ts";
 import { urlOf } from "../sim-network.ts";
 import { SimWorld } from "../world.ts";
@@ -250,7 +250,7 @@ export class SimCluster implements NodeObserver {
       this.world.schedule.after(1000, extend);
     };
     disk.availableBytes = WAL_RESERVE_BYTES / 2;
-    if (WAL_RESERVE_BYTES / 2 < RESERVE_BYTES) extend();
+    if (WAL_RESERVE_BYTES / 2 < MIN_RESERVE_BYTES) extend();
     this.errorLines.allow(BACKUP_FAILED);
     this.errorLines.allow(/^failed to save incoming database snapshot$/);
   }

@@ -47,9 +47,9 @@ Reads.prototype.wait = function (this: Reads, waiter): void {
 };
 
 const { add } = WriteQueue.prototype;
-WriteQueue.prototype.add = function (this: WriteQueue, write, isShort): void {
+WriteQueue.prototype.add = function (this: WriteQueue, write, hasShortage): void {
   waitingForSpace.set(write.waiter, current);
-  add.call(this, write, isShort);
+  add.call(this, write, hasShortage);
 };
 
 const { propose } = Proposals.prototype;

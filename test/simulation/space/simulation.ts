@@ -37,8 +37,8 @@ const QUOTA_BYTES = 1_000_000;
 /** The WAL, the guide's smallest volume and related limits, at 1/256 of their real size. */
 const SEGMENT_BYTES = 250_000;
 /** Pages keep their real size, so the reserve is scaled less. The volume makes up for that. */
-const RESERVE_BYTES = 2 ** 24 / 64;
-const MIN_VOLUME_BYTES = 1e9 / 256 + 2 * (RESERVE_BYTES - 2 ** 24 / 256);
+const MIN_RESERVE_BYTES = 2 ** 24 / 64;
+const MIN_VOLUME_BYTES = 1e9 / 256 + 2 * (MIN_RESERVE_BYTES - 2 ** 24 / 256);
 const DEBT_ALLOWANCE_BYTES = 2 ** 25 / 256;
 const SCALED_LIMITS = {
   "log-snapshots.ts:SNAPSHOT_BYTES": 1 << 20,
@@ -59,7 +59,7 @@ const SCALED_LIMITS = {
   REMEASURE_GROWTH_BYTES: 1 << 13,
   MAX_DEAD_BYTES: 1 << 7,
   MAX_CHECK_INTERVAL_BYTES: 1 << 12,
-  "store.ts:RESERVE_BYTES": RESERVE_BYTES,
+  "store.ts:MIN_RESERVE_BYTES": MIN_RESERVE_BYTES,
   // The larger reserve counts as space, and is about one segment too large.
   LOW_DISK_SEGMENTS: 6,
   MIN_EXTENT_PAGES: 1,
