@@ -11,10 +11,10 @@ export function listFiles(directory: string, extensions: readonly string[]): str
   return ["files:", ...names.sort().map((name) => `| ${name}  ${mode(join(directory, name))}`)];
 }
 
-/** Quorate's event log, which etcd does not have. See docs/internals/storage.md. */
-const EVENT_FILE = "quorate-events";
+/** Every member of Quorate writes these, and etcd ignores them. See docs/internals/storage.md. */
+const OWN_FILES = ["quorate-events", "quorate-started"];
 
-/** `$ tree r1`: lists everything under the directory, except the event log. */
+/** `$ tree r1`: lists everything under the directory, except `OWN_FILES`. */
 export function listTree(directory: string): string[] {
   const lines: string[] = [];
   const visit = (path: string, label: string): void => {
@@ -23,7 +23,7 @@ export function listTree(directory: string): string[] {
     entries.sort((a, b) => (a.name < b.name ? -1 : 1));
     const prefix = label === "" ? "" : `${label}/`;
     for (const entry of entries) {
-      if (!entry.isFile() || entry.name === EVENT_FILE) continue;
+      if (!entry.isFile() || OWN_FILES.includes(entry.name)) continue;
       lines.push(`| ${prefix}${entry.name}  ${mode(join(path, entry.name))}`);
     }
     for (const entry of entries) {
