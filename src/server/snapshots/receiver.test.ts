@@ -89,12 +89,18 @@ test("the file of a broken transfer is removed without waiting for the leader", 
 });
 
 test("a transfer is rejected and its file removed before it fills the disk", () => {
-  const { sink, results, done, write, files } = transfer(CHUNK.length);
+  const { sink, results, done, write, files } = transfer(CHUNK.length - 1);
   write();
   assert.deepEqual(files(), []);
   sink.end(done);
   assert.equal(results.length, 2);
   for (const error of results) assert.match(`${error}`, /not enough disk space for the next chunk/);
+});
+
+test("a transfer needs no free space for another WAL segment", () => {
+  const { results, write } = transfer(40e6);
+  write();
+  assert.deepEqual(results, [null]);
 });
 
 test("a transfer is rejected if its file cannot be created", () => {

@@ -28,7 +28,7 @@ import {
 } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
-import { checkDiskSpace, WAL_RESERVE_BYTES } from "../../storage/disk-space.ts";
+import { checkDiskSpace } from "../../storage/disk-space.ts";
 import { openWithoutFreelist, readStoreSummary, type Store } from "../../storage/store.ts";
 import { verifyJob } from "../../storage/verify.ts";
 import type { Message, SnapshotMetadata } from "../../wire/generated/messages/raft.ts";
@@ -240,9 +240,10 @@ class IncomingSnapshot {
   /** Writes chunks until a sync is due. */
   *#receiveBatch(file: File): Task<"more" | "end"> {
     const { disk, dataDir } = this.#deps;
-    // The leader does not announce the size, so check the free space before each batch.
+    // The leader does not announce the size, so check the free space before each batch. Nothing is
+    // set aside for the WAL or the database, because both have allocated their reserves.
     const what = "the next chunk of the leader's database";
-    checkDiskSpace(disk, dataDir.snapDirectory, what, SYNC_EVERY_BYTES, WAL_RESERVE_BYTES);
+    checkDiskSpace(disk, dataDir.snapDirectory, what, SYNC_EVERY_BYTES, /* reservedBytes */ 0);
     const untilBytes = this.#sizeBytes + SYNC_EVERY_BYTES;
     while (this.#sizeBytes < untilBytes) {
       const chunk = yield* this.sink.next();
