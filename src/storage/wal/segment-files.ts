@@ -28,6 +28,12 @@ const PREALLOCATE_AT_FRACTION = 1 / 4;
 const PREALLOCATION_SPEED_FACTOR = 1.5;
 
 /**
+ * The fraction of a segment that can stay unused on a full disk. It is larger than a request, so
+ * that the WAL rotates before admission control finds too little space for one.
+ */
+const EARLY_ROTATION_FRACTION = 1 / 16;
+
+/**
  * The name of a recycled segment while it is being zeroed. It must not be 0.tmp, etcd's name for a
  * preallocated segment. If etcd were started on this directory, it would use that file without
  * zeroing it and later read the stale records.
@@ -102,7 +108,7 @@ export class SegmentFiles {
   /** Advances the write offset. Returns true if the WAL must rotate. */
   advance(writtenBytes: number): boolean {
     this.#offset += writtenBytes;
-    if (this.#offset >= this.#segmentBytes) return true;
+    if (this.#isFull) return true;
     const prepareAtOffset = PREALLOCATE_AT_FRACTION * this.#segmentBytes;
     if (this.#next === undefined && this.#offset >= prepareAtOffset) {
       if (this.#canPurgeOldest) this.#recycleOldest();
@@ -116,6 +122,18 @@ export class SegmentFiles {
       this.#next.targetProgress = PREALLOCATION_SPEED_FACTOR * progress;
     }
     return false;
+  }
+
+  /**
+   * The write that fills a segment extends it, which needs free disk space. If that is short, the
+   * WAL moves on a little earlier, provided that the next segment is allocated.
+   */
+  get #isFull(): boolean {
+    const leftBytes = this.#segmentBytes - this.#offset;
+    if (leftBytes > EARLY_ROTATION_FRACTION * this.#segmentBytes) return false;
+    if (leftBytes <= 0) return true;
+    const isNextReady = this.#next?.isFilled === true;
+    return isNextReady && this.#disk.freeBytes(this.#directory) < this.#segmentBytes;
   }
 
   /** Recycles the oldest segment as the next segment. */
@@ -267,7 +285,8 @@ export class SegmentFiles {
     const endOffset = this.#offset;
     this.#offset = headerBytes;
     try {
-      if (previous.sizeBytes() > endOffset) previous.truncate(endOffset);
+      // This also returns the blocks that XFS has allocated beyond the end of a growing file.
+      previous.truncate(endOffset);
       previous.close();
       this.#disk.rename(temporaryPath, `${this.#directory}/${name}`);
       this.#disk.syncDirectory(this.#directory, (error) => {
@@ -348,6 +367,10 @@ class SegmentPreallocator {
     this.#durable = options.durable;
   }
 
+  get isFilled(): boolean {
+    return this.#file !== undefined && this.#filledBytes === this.#sizeBytes;
+  }
+
   /**
    * Starts zeroing the file. `exists` is true for a recycled segment. A failure is only logged,
    * because `take` retries and reports the error.
@@ -417,7 +440,7 @@ class SegmentPreallocator {
   }
 
   #handOver(): void {
-    const isFilled = this.#filledBytes === this.#sizeBytes;
+    const { isFilled } = this;
     let file = this.#file!;
     try {
       if (!isFilled && this.#isRecycled) {

@@ -587,6 +587,19 @@ describe("Wal", () => {
 });
 
 describe("Wal when the disk fails", () => {
+  it("continues in the allocated next segment although no space is free", () => {
+    const fixture = new Fixture(65_536);
+    const wal = fixture.create();
+    for (let index = 1; index <= 100; index++) {
+      fixture.append(wal, [entry(index, 1, 1000)], state(1, index));
+      fixture.runUntilIdle();
+      if (index === 30) fixture.disk.fill();
+      assert.ok(wal.reservedBytes > 2000, `${wal.reservedBytes} bytes left after entry ${index}`);
+    }
+    assert.equal(wal.segments.length, 2);
+    assert.equal(fixture.contents().entries.length, 100);
+  });
+
   for (const code of ["EIO", "ENOSPC"] as const) {
     it(`reports ${code} through done and accepts no more entries`, () => {
       const fixture = new Fixture();
