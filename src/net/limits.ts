@@ -161,18 +161,19 @@ export const MAX_WAITING_CONNECTIONS = 4096;
 
 /** Timeout for a client's first bytes, and then again for its SETTINGS frame. */
 export const PREFACE_TIMEOUT_MS = 20_000;
+/** Timeout for the ClientHello, and then for the rest. The time in our queue does not count. */
 export const TLS_HANDSHAKE_TIMEOUT_MS = 10_000;
 /**
  * Limits connections waiting for their TLS handshake. Each costs a socket and its ClientHello. At
- * about 1,000 handshakes per second, a longer queue would outlast their timeout.
+ * about 1,000 handshakes per second, a longer queue would outlast most clients' timeouts.
  */
 export const MAX_WAITING_HANDSHAKES = 10_000;
 /**
  * Limits handshakes in which the server has responded and is waiting for the client. Each holds
  * 50 KiB. OpenSSL runs as soon as a client replies, so simultaneous replies from all of these
- * clients stall the thread for about 50 ms. Further handshakes wait.
+ * clients stall the thread for about 400 ms. Further handshakes wait.
  */
-export const MAX_ACTIVE_HANDSHAKES = 128;
+export const MAX_ACTIVE_HANDSHAKES = 1024;
 /** A handshake gives up its place to a waiting one if its client has not replied for this long. */
 export const HANDSHAKE_STALL_MS = 1000;
 /**

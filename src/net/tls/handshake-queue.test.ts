@@ -55,6 +55,19 @@ test("one handshake starts per iteration, round-robin by address", async () => {
   assert.deepEqual(await harness.runIteration(), []);
 });
 
+test("the time in the queue does not count toward a handshake's timeout", async () => {
+  const harness = new QueueHarness();
+  harness.costMs = 4000;
+  const handshakes = ["a", "b", "c", "d"].map((name) => harness.add(name));
+  for (const handshake of handshakes) harness.queue.markReady(handshake);
+  const events: string[] = [];
+  for (const handshake of handshakes) {
+    events.push(...(await harness.runIteration()));
+    harness.queue.done(handshake);
+  }
+  assert.deepEqual(events, ["a", "b", "c", "d"]);
+});
+
 test("clients with a long round trip wait for one another instead of being evicted", async () => {
   const harness = new QueueHarness();
   const handshakes = ["a", "b", "c", "d"].map((name) => harness.add(name));

@@ -55,8 +55,6 @@ export interface Handshake {
   /** The client's IPv4 address or IPv6 /64 prefix. */
   readonly network: string;
   readonly steps: HandshakeSteps;
-  /** The monotonic time at which the handshake times out. */
-  readonly deadlineMs: number;
 }
 
 export class HandshakeQueue {
@@ -74,7 +72,8 @@ export class HandshakeQueue {
   readonly #active = new Map<Handshake, number>();
   /** Set while the queue waits for a handshake in progress to end or stall. */
   #stallTimer: Timer | undefined;
-  /** All handshakes in arrival order, which is also deadline order. */
+  /** When each connection without a ClientHello was accepted, oldest first. */
+  readonly #silent = new Map<Handshake, number>();
   readonly #all = new Set<Handshake>();
   #isScheduled = false;
   /** The time of the last handshake, and the thread's cumulative busy time at that point. */
@@ -85,7 +84,7 @@ export class HandshakeQueue {
     clock: Clock,
     limits: { readonly waiting: number; readonly active: number } = {
       waiting: Math.min(MAX_WAITING_HANDSHAKES, defaultLimits.maxConnections),
-      active: MAX_ACTIVE_HANDSHAKES,
+      active: Math.min(MAX_ACTIVE_HANDSHAKES, Math.ceil(defaultLimits.maxConnections / 4)),
     },
     busySeconds: () => number = () => stallMeter.stepSeconds.sum,
   ) {
@@ -100,22 +99,18 @@ export class HandshakeQueue {
   }
 
   add(socket: Socket, steps: HandshakeSteps): Handshake {
-    const deadlineMs = this.#clock.monotonicMs() + TLS_HANDSHAKE_TIMEOUT_MS;
-    const handshake: Handshake = {
-      network: clientNetworkOf(socket.remoteAddress),
-      steps,
-      deadlineMs,
-    };
+    const handshake: Handshake = { network: clientNetworkOf(socket.remoteAddress), steps };
     if (this.#waiting.size >= this.#limits.waiting) this.#evict(this.#waiting.evictOldest()!);
     this.#waiting.add(handshake.network, handshake);
     this.#all.add(handshake);
+    this.#silent.set(handshake, this.#clock.monotonicMs());
     this.#startSweep();
     return handshake;
   }
 
   /** Called when the complete ClientHello has arrived. */
   markReady(handshake: Handshake): void {
-    if (!this.#all.has(handshake)) return;
+    if (!this.#silent.delete(handshake)) return;
     this.#ready.add(handshake.network, handshake);
     this.#schedule();
   }
@@ -124,6 +119,7 @@ export class HandshakeQueue {
   done(handshake: Handshake): void {
     if (!this.#all.delete(handshake)) return;
     const { network } = handshake;
+    this.#silent.delete(handshake);
     this.#waiting.delete(network, handshake);
     this.#ready.delete(network, handshake);
     if (this.#active.delete(handshake)) this.#schedule();
@@ -198,10 +194,12 @@ export class HandshakeQueue {
     if (this.#sweepTimer !== null) return;
     this.#sweepTimer = this.#clock.after(SWEEP_MS, () => {
       this.#sweepTimer = null;
-      const nowMs = this.#clock.monotonicMs();
-      for (const handshake of this.#all) {
-        if (handshake.deadlineMs > nowMs) break;
-        this.#reject(handshake, "i/o timeout");
+      const cutoffMs = this.#clock.monotonicMs() - TLS_HANDSHAKE_TIMEOUT_MS;
+      for (const awaitingClient of [this.#silent, this.#active]) {
+        for (const [handshake, sinceMs] of awaitingClient) {
+          if (sinceMs > cutoffMs) break;
+          this.#reject(handshake, "i/o timeout");
+        }
       }
       if (this.#all.size > 0) this.#startSweep();
     });
