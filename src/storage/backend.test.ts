@@ -12,7 +12,7 @@ import { decodeMeta, type Meta } from "./bolt/meta.ts";
 import type { BulkOptions } from "./bulk.ts";
 import { recordChecksum } from "./checksum.ts";
 import { ALL_BUCKETS, Bucket, MetaKey, uint64Bytes } from "./schema.ts";
-import { DatabaseCorruptedError, DatabaseLockedError } from "./store.ts";
+import { DatabaseCorruptedError, DatabaseLockedError, MIN_RESERVE_BYTES } from "./store.ts";
 
 const PATH = "/data/db";
 
@@ -333,6 +333,13 @@ test("the first writes to a new database are committed within the batch interval
     h.world.runFor(150);
     assert.equal(h.backend.durableAppliedIndex, index);
   }
+});
+
+test("the reserve is allocated without waiting for the batch interval", () => {
+  const h = new Harness(1, { keepsReserve: true, batchIntervalMs: 5000 });
+  h.backend.refillReserve();
+  h.world.runFor(500);
+  assert.ok(h.backend.reserveBytes >= MIN_RESERVE_BYTES);
 });
 
 test("a small batch is deferred beyond the batch interval, but a large batch is not", () => {

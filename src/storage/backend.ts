@@ -414,11 +414,12 @@ export class Backend {
     return this.#queue.store.isRefillRefused;
   }
 
-  /** Schedules a commit if the reserve is incomplete, because only a commit refills it. */
+  /** Starts a commit if the reserve is incomplete, because only a commit refills it. */
   refillReserve(): void {
     const { store } = this.#queue;
-    if (this.#options.keepsReserve && !store.hasReserve(store.db.view.meta.pageCount))
-      this.scheduleCommit();
+    if (!this.#options.keepsReserve || store.hasReserve(store.db.view.meta.pageCount)) return;
+    this.scheduleCommit();
+    this.commit();
   }
 
   /** The size of the changes that are not in the file yet. */

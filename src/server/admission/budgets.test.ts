@@ -39,6 +39,8 @@ const HEADROOM: [string, Partial<DiskMeasurements>, number][] = [
   ["a whole reserve", {}, 4],
   ["just over half of the reserve", { reserveBytes: 9 }, 0.5],
   ["half of the reserve", { reserveBytes: 8 }, 0],
+  ["half of the reserve, in a database of 7 MiB", { reserveBytes: 8, fileBytes: 7 }, 0],
+  ["half of the reserve, in a database of 1 MiB", { reserveBytes: 8, fileBytes: 1 }, 3],
   ["free pages, which may be scattered", { reserveBytes: 8, freePageBytes: 90 }, 0],
   ["changes that are not committed", { uncommittedBytes: 3 }, 1],
   ["free space, which the WAL needs too", { freeBytes: 364 }, 104],

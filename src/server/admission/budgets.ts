@@ -111,9 +111,13 @@ function reserveLeftBytes(disk: DiskMeasurements): number {
   return disk.reserveBytes - PAGE_FACTOR * disk.uncommittedBytes;
 }
 
-/** The same, without the last 8 MiB, which are for deletes and compactions. */
+/**
+ * The same, without the last 8 MiB, which are for deletes and compactions. A small database keeps
+ * only 1 MiB more than its size, because they cannot rewrite more pages than it has.
+ */
 function reserveForPutsBytes(disk: DiskMeasurements): number {
-  return reserveLeftBytes(disk) - MIN_RESERVE_BYTES / 2;
+  const forDeletesBytes = Math.min(MIN_RESERVE_BYTES / 2, MIN_RESERVE_BYTES / 16 + disk.fileBytes);
+  return reserveLeftBytes(disk) - forDeletesBytes;
 }
 
 /** Returns the size of the writes that fit into both the database and the WAL. */
