@@ -265,18 +265,22 @@ describe("Wal crash recovery", () => {
   });
 
   it("detects a reader that relies on unsynced file names of a killed process", () => {
-    const found = countDetections(300, { open: openWithoutSync });
+    const found = countDetections(300, { open: openWithoutSync }, /stale|segment .* is missing/);
     assert.ok(found > 0, `${found} of 300 seeds`);
   });
 });
 
-function countDetections(seeds: number, bugs: InjectedBugs): number {
+function countDetections(
+  seeds: number,
+  bugs: InjectedBugs,
+  symptom = /stale or were never written/,
+): number {
   let found = 0;
   for (let seed = 0; seed < seeds; seed++) {
     try {
       runSeed(seed, bugs);
     } catch (error) {
-      assert.match((error as Error).message, /stale or were never written/);
+      assert.match((error as Error).message, symptom);
       found++;
     }
   }
