@@ -5,8 +5,8 @@
 //   accept ─► ClientHello received ─► handshake queue ─► OpenSSL: chain, validity, key usage
 //     ─► names, address, revocation list ─► onSecure
 //
-// A chain that no trusted CA has signed ends the handshake (untrusted-chains.ts), so a stranger's
-// certificates never reach this code.
+// A chain that no trusted CA has signed ends the handshake (untrusted-chains.ts). A stranger's
+// certificates therefore reach this code only if the FFI is not available.
 //
 // Every callback below runs in `runAcceptStep`, so an exception ends only its connection.
 //
