@@ -75,12 +75,22 @@ export class CaUsers {
     });
   }
 
-  /** Returns the common name of a client at `address` whose CA is no longer in `bundle`. */
+  /**
+   * Returns the common name of a client at `address` whose CA is no longer in `bundle`, unless it
+   * has also connected with a certificate that is still trusted.
+   */
   retiredClientAt(address: string, bundle: readonly X509Certificate[]): string | undefined {
-    const clients = [...this.#connected.values(), ...this.#disconnected.values()];
-    const isTrusted = ({ caKeys }: Client) => bundle.some((ca) => caKeys.includes(keyIdOf(ca)));
-    return clients.findLast((client) => client.address === address && !isTrusted(client))
-      ?.commonName;
+    const trustedKeys = bundle.map(keyIdOf);
+    const retired: Client[] = [];
+    const trustedNames = new KeyedSet<string>();
+    for (const table of [this.#connected, this.#disconnected]) {
+      for (const client of table.values()) {
+        if (client.address !== address) continue;
+        if (trustedKeys.some((key) => mayDependOn(client, key))) trustedNames.add(client.name);
+        else retired.push(client);
+      }
+    }
+    return retired.findLast(({ name }) => !trustedNames.has(name))?.commonName;
   }
 
   /** Returns the clients that may depend on `ca`, most recently seen first. */
@@ -94,11 +104,11 @@ export class CaUsers {
       ...this.#connected.values(),
       ...[...this.#disconnected.values()].reverse(),
     ]) {
-      const { name, caKeys, connectionCount, disconnectedAtMs } = client;
+      const { name, connectionCount, disconnectedAtMs } = client;
       // The client has since connected with another certificate.
       if (connectionCount === 0 && seen.has(name)) continue;
       seen.add(name);
-      if (caKeys.length > 0 && !caKeys.includes(key)) continue;
+      if (!mayDependOn(client, key)) continue;
       const idleMs = connectionCount > 0 ? 0 : Math.max(1, Math.round(nowMs - disconnectedAtMs));
       clients.push({ name, idleMs });
     }
@@ -113,6 +123,10 @@ export class CaUsers {
       this.#disconnected.delete(id);
     }
   }
+}
+
+function mayDependOn({ caKeys }: Client, caKey: string): boolean {
+  return caKeys.length === 0 || caKeys.includes(caKey);
 }
 
 function idOf(certificate: X509Certificate, address: string): string {

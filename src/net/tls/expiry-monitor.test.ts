@@ -155,6 +155,10 @@ test("a client whose CA has been retired is recognized by its address", () => {
     [nameAt("10.0.0.1"), nameAt("10.0.0.2"), nameAt("10.0.0.1", "EOF")],
     ["shop", undefined, undefined],
   );
+  // A stranger at that address is not mistaken for a reissued client, or one with an unknown CA.
+  monitor.trackClient(socket as Socket, [new X509Certificate(next.issue("shop").cert)]);
+  monitor.trackClient(socket as Socket, [new X509Certificate(old.issue("unknown").cert)]);
+  assert.equal(nameAt("10.0.0.1"), undefined);
   monitor.close();
 });
 
