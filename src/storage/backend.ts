@@ -346,7 +346,7 @@ export class Backend {
 
   /** Ensures that another commit follows, at the latest on `close`, even if nothing changes. */
   scheduleCommit(): void {
-    this.#queue.writableBatch().mustCommit = true;
+    this.#queue.scheduleCommit();
   }
 
   /**

@@ -253,7 +253,12 @@ export class CommitQueue {
   setCheckpointId(id: number): void {
     this.checkpointId = id;
     // Resetting the ID to 0 does not need its own commit.
-    if (id !== 0) this.writableBatch().mustCommit = true;
+    if (id !== 0) this.scheduleCommit();
+  }
+
+  /** Ensures that another commit follows, even if nothing changes. */
+  scheduleCommit(): void {
+    this.writableBatch().mustCommit = true;
   }
 
   /** Commits all changes; calls `done` when they are durable. */

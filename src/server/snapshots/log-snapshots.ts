@@ -5,7 +5,8 @@
 // state that it contains everything up to that entry, so that older WAL segments can be purged. The
 // steps are:
 //
-//   1. Commit the database.
+//   1. Commit the database, and schedule a second commit, so that both meta pages will cover the
+//      snapshot.
 //   2. Write the `.snap` file, which etcd 3.6 needs to start from this data directory.
 //   3. Append the snapshot record to the WAL.
 //   4. Release the older WAL segments, which allows the periodic purge to delete them, unless a
