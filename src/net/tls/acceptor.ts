@@ -5,7 +5,7 @@
 //   accept ─► ClientHello received ─► handshake queue ─► OpenSSL: chain, validity, key usage
 //     ─► names, address, revocation list ─► onSecure
 //
-// A chain that no trusted CA has signed ends the handshake (untrusted-chains.ts). A stranger's
+// A chain that no trusted CA has signed ends the handshake (chain-verifier.ts). A stranger's
 // certificates therefore reach this code only if the FFI is not available.
 //
 // Every callback below runs in `runAcceptStep`, so an exception ends only its connection.
@@ -332,7 +332,7 @@ class ClientHelloReader {
 
 /**
  * Closes a connection whose client floods it with TLS 1.3 KeyUpdate messages, as Go does. They
- * carry no data, so no other limit sees them. OpenSSL 3.2 and later report each new key.
+ * carry no data, so no other limit sees them. OpenSSL reports each new key in its key log.
  */
 function limitKeyUpdates(socket: TLSSocket): void {
   let count = 0;

@@ -13,6 +13,7 @@
 import type { X509Certificate } from "node:crypto";
 import { KeyedMap } from "../../base/keyed-map.ts";
 import { signersOf } from "./chains.ts";
+import { DerError, DerReader, firstSequenceIn, Tag } from "./der.ts";
 import { verificationError } from "./tls-error-text.ts";
 
 /** Maximum number of cached lookups. */
@@ -29,8 +30,9 @@ const UNCHECKED_CHAIN = verificationError(
 /**
  * Returns why a chain from `peerChain` is rejected, or null. `cas` are the trusted CAs.
  *
- * Node links a chain by names alone, so a forged or expired namesake could take the place of the
- * revoked CA that OpenSSL has verified. The chain must therefore lead to a trusted CA by itself.
+ * Node links a chain by names alone. Without the FFI (see chain-verifier.ts), a forged or expired
+ * namesake could thus take the place of the revoked CA that OpenSSL has verified. The chain must
+ * therefore lead to a trusted CA by itself.
  */
 export function revocationError(
   chain: readonly X509Certificate[],
@@ -64,14 +66,13 @@ export class RevocationList {
 
   /** The file may contain several CRLs. @throws Error if it is malformed */
   constructor(file: Uint8Array) {
-    const lists = decodePem(file) ?? file;
-    if (lists.length === 0) throw malformed();
-    const crls: Crl[] = [];
-    const element = new DerReader(lists);
-    while (element.next()) crls.push(parseCrl(element.sequence()));
-    this.#crls = crls;
-    // Scan all entries now, so that a corrupted CRL is detected at load time.
-    this.has("0");
+    try {
+      this.#crls = parseCrls(decodePem(file) ?? file);
+      // Scan all entries now, so that a corrupted CRL is detected at load time.
+      this.has("0");
+    } catch (error) {
+      throw new Error("x509: malformed crl", { cause: error });
+    }
   }
 
   /** `serialNumber` is in hex, with a minus sign if it is negative. */
@@ -105,7 +106,7 @@ function decodePem(file: Uint8Array): Buffer | undefined {
   const lists: Buffer[] = [];
   for (let at = text.indexOf(BEGIN); at >= 0; at = text.indexOf(BEGIN, at + 1)) {
     const end = text.indexOf(END, at);
-    if (end < 0) throw malformed();
+    if (end < 0) throw new DerError();
     lists.push(Buffer.from(text.toString("latin1", at + BEGIN.length, end), "base64"));
   }
   return lists.length === 0 ? undefined : Buffer.concat(lists);
@@ -122,10 +123,12 @@ function issuerOf(certificate: Uint8Array): Uint8Array {
   return part.sequence();
 }
 
-function firstSequenceIn(bytes: Uint8Array): Uint8Array {
-  const element = new DerReader(bytes);
-  element.next();
-  return element.sequence();
+function parseCrls(lists: Uint8Array): Crl[] {
+  if (lists.length === 0) throw new DerError();
+  const crls: Crl[] = [];
+  const element = new DerReader(lists);
+  while (element.next()) crls.push(parseCrl(element.sequence()));
+  return crls;
 }
 
 function parseCrl(list: Uint8Array): Crl {
@@ -150,9 +153,9 @@ function hasSerial(entries: Uint8Array, hex: string): boolean {
   const entry = new DerReader(entries);
   const serial = new DerReader(entries);
   while (entry.next()) {
-    if (entry.tag !== Tag.Sequence) throw malformed();
+    if (entry.tag !== Tag.Sequence) throw new DerError();
     serial.enter(entry);
-    if (!serial.next() || serial.tag !== Tag.Integer) throw malformed();
+    if (!serial.next() || serial.tag !== Tag.Integer) throw new DerError();
     // Skip leading zero bytes that the sign does not need, because `wanted` has none.
     let from = serial.start;
     while (from < serial.end - 1 && entries[from] === 0 && entries[from + 1]! < 0x80) from++;
@@ -173,65 +176,4 @@ function derInteger(hex: string): Buffer {
 function matchesAt(bytes: Uint8Array, from: number, wanted: Uint8Array): boolean {
   for (let i = 0; i < wanted.length; i++) if (bytes[from + i] !== wanted[i]) return false;
   return true;
-}
-
-// A minimal DER reader. Elements are tag-length-value triples and may be nested.
-
-const Tag = {
-  Integer: 0x02,
-  UtcTime: 0x17,
-  GeneralizedTime: 0x18,
-  Sequence: 0x30,
-} as const;
-
-/** A cursor over DER elements. The current element's content is [start, end). */
-class DerReader {
-  tag = 0;
-  start = 0;
-  end = 0;
-  readonly #bytes: Uint8Array;
-  #limit: number;
-
-  constructor(bytes: Uint8Array) {
-    this.#bytes = bytes;
-    this.#limit = bytes.length;
-  }
-
-  /** Positions the cursor before the first child of `outer`. */
-  enter(outer: DerReader): void {
-    this.#limit = outer.end;
-    this.end = outer.start;
-  }
-
-  /** Moves to the next element. Returns false if there is none. @throws Error */
-  next(): boolean {
-    const bytes = this.#bytes;
-    let at = this.end;
-    if (at >= this.#limit) return false;
-    this.tag = bytes[at]!;
-    // A first byte below 0x80 is the length itself, and 0x80 + n means that n length bytes follow.
-    // DER forbids 0x80 (indefinite length), so that value also stands in for a missing byte.
-    let length = bytes[at + 1] ?? 0x80;
-    at += 2;
-    if (length === 0x80 || length > 0x84) throw malformed();
-    if (length > 0x80) {
-      const count = length - 0x80;
-      length = 0;
-      for (let i = 0; i < count; i++) length = length * 256 + (bytes[at++] ?? 0);
-    }
-    if (at + length > this.#limit) throw malformed();
-    this.start = at;
-    this.end = at + length;
-    return true;
-  }
-
-  /** Returns the content. @throws Error if it is not a sequence */
-  sequence(): Uint8Array {
-    if (this.tag !== Tag.Sequence) throw malformed();
-    return this.#bytes.subarray(this.start, this.end);
-  }
-}
-
-function malformed(): Error {
-  return new Error("x509: malformed crl");
 }

@@ -2,7 +2,13 @@
 // clients.
 
 import assert from "node:assert/strict";
-import { createCipheriv, createHmac, generateKeyPairSync } from "node:crypto";
+import {
+  createCipheriv,
+  createHmac,
+  generateKeyPairSync,
+  sign,
+  X509Certificate,
+} from "node:crypto";
 import dns from "node:dns/promises";
 import { once } from "node:events";
 import { mkdtempSync, readFileSync, writeFileSync } from "node:fs";
@@ -17,6 +23,8 @@ import { join } from "node:path";
 import { duplexPair } from "node:stream";
 import { after, test } from "node:test";
 import { type ConnectionOptions, connect, createSecureContext, TLSSocket } from "node:tls";
+import { AsnConvert, OctetString } from "@peculiar/asn1-schema";
+import * as x509 from "@peculiar/asn1-x509";
 import { SteppedClock } from "../../../test/support/manual-clock.ts";
 import { CertificateAuthority, type Identity } from "../../../test/support/net/authority.ts";
 import { findRoot } from "../../../test/support/repository.ts";
@@ -28,6 +36,7 @@ import { TlsAcceptor } from "./acceptor.ts";
 import { checkTlsFiles } from "./context.ts";
 import { HandshakeQueue } from "./handshake-queue.ts";
 import type { TlsOptions } from "./options.ts";
+import { RevocationList, revocationError } from "./revocation.ts";
 import { generateCert } from "./self-cert.ts";
 import { UNTRUSTED_CLIENT } from "./tls-error-text.ts";
 
@@ -349,19 +358,70 @@ test("revoking an intermediate CA rejects its clients", async () => {
   // OpenSSL skips an expired namesake of the revoked CA, but Node links the chain through it.
   const expired = new CertificateAuthority(root, "revoked-middle", top, /* days */ -1).cert;
   for (const maxVersion of ["TLSv1.2", "TLSv1.3"] as const) {
-    for (const [padding, reason] of [
-      ["", /revoked$/],
-      [filler.repeat(100), /revoked$/],
-      [expired, /cannot be checked for revocation/],
-    ] as const) {
+    for (const padding of ["", filler.repeat(100), expired]) {
       const padded = { ...leaf, cert: leaf.cert + padding + middle.cert };
       // The second attempt has the ticket, if any, from the first.
       for (let attempt = 0; attempt < 2; attempt++) {
         const options = { maxVersion, session: testPort.lastSession };
         assert.equal(await testPort.connect(padded, options), undefined);
-        assert.match(testPort.rejections.at(-1)!, reason);
+        assert.match(testPort.rejections.at(-1)!, /revoked$/);
       }
     }
+  }
+  // Without the FFI, the chain is checked as Node has linked it.
+  const linked = [leaf.cert, expired, top.cert].map((pem) => new X509Certificate(pem));
+  const list = new RevocationList(readFileSync(top.crlFile));
+  const error = revocationError(linked, list, { cas: [linked[2]!], nowMs: Date.now() });
+  assert.match(error!, /cannot be checked for revocation/);
+});
+
+test("with a revocation list, intermediate CAs may be sent in any order", async () => {
+  const top = new CertificateAuthority(root, "first");
+  const expired = new CertificateAuthority(root, "second", top, /* days */ -1).cert;
+  const upper = new CertificateAuthority(root, "second", top);
+  const lower = new CertificateAuthority(root, "third", upper);
+  const leaf = lower.issue("leaf", { hosts: [] });
+  const orders = [upper.cert + lower.cert, expired + top.cert + upper.cert + lower.cert];
+  top.revoke();
+  const testPort = await new TestPort({ trustedCaFile: top.certFile, crlFile: top.crlFile }).open();
+  for (const cas of orders) assert.ok(await testPort.connect({ ...leaf, cert: leaf.cert + cas }));
+  top.revoke({ ...leaf, cert: upper.cert });
+  for (const cas of orders) {
+    assert.equal(await testPort.connect({ ...leaf, cert: leaf.cert + cas }), undefined);
+    assert.match(testPort.rejections.at(-1)!, /revoked$/);
+  }
+});
+
+/** Returns `client` with a certificate whose CRL distribution points are the DER in `hex`. */
+function withCrlPoints(hex: string): Identity {
+  const certificate = AsnConvert.parse(new X509Certificate(client.cert).raw, x509.Certificate);
+  const extnValue = new OctetString(Buffer.from(hex.replaceAll(" ", ""), "hex"));
+  const { tbsCertificate } = certificate;
+  tbsCertificate.extensions!.push(
+    new x509.Extension({ extnID: x509.id_ce_cRLDistributionPoints, extnValue }),
+  );
+  const signature = sign(
+    "sha256",
+    Buffer.from(AsnConvert.serialize(tbsCertificate)),
+    authority.key,
+  );
+  certificate.signatureValue = Uint8Array.from(signature).buffer;
+  const der = Buffer.from(AsnConvert.serialize(certificate));
+  return { ...client, cert: new X509Certificate(der).toString() };
+}
+
+test("as in Go, a CRL distribution point must not be named relative to the issuer", async () => {
+  const testPort = await new TestPort({ trustedCaFile: authority.certFile }).open();
+  const url = "3007 a005 a003 860178";
+  const name = "a10a 3008 0603550403 0c0178";
+  for (const [points, isAdmitted] of [
+    [`3009 ${url}`, true],
+    [`3019 ${url} 300e a00c ${name}`, false],
+    // OpenSSL also reads an indefinite length, and a tag of two bytes.
+    [`3080 300e a00c ${name} 0000`, false],
+    [`3011 300f bf000c ${name}`, false],
+  ] as const) {
+    assert.equal((await testPort.connect(withCrlPoints(points))) !== undefined, isAdmitted, points);
   }
 });
 
@@ -431,7 +491,7 @@ test("TLS renegotiation is rejected", async () => {
   await closed;
 });
 
-/** Returns `count` KeyUpdate records, each encrypted with the key that follows the previous one. */
+/** Returns `count` KeyUpdate records and one with data, each encrypted with the next key. */
 function keyUpdates(trafficSecret: Buffer, count: number): Buffer {
   const expand = (secret: Buffer, label: string, length: number): Buffer => {
     const name = Buffer.from(`tls13 ${label}`);
@@ -439,9 +499,12 @@ function keyUpdates(trafficSecret: Buffer, count: number): Buffer {
     return createHmac("sha256", secret).update(info).digest().subarray(0, length);
   };
   const header = Buffer.from([23, 3, 3, 0, 22]);
-  const message = Buffer.from([24, 0, 0, 1, 0, 22]);
+  // The last byte is the content type.
+  const update = Buffer.from([24, 0, 0, 1, 0, 22]);
+  const data = Buffer.from([1, 2, 3, 4, 5, 23]);
   const parts: Buffer[] = [];
-  for (let at = 0, secret = trafficSecret; at < count; at++) {
+  for (let at = 0, secret = trafficSecret; at <= count; at++) {
+    const message = at < count ? update : data;
     const cipher = createCipheriv(
       "aes-128-gcm",
       expand(secret, "key", 16),
@@ -453,9 +516,7 @@ function keyUpdates(trafficSecret: Buffer, count: number): Buffer {
   return Buffer.concat(parts);
 }
 
-const skip = process.versions.openssl.startsWith("3.0.") && "OpenSSL 3.0 reports no key updates";
-
-test("a flood of key updates closes the connection, but a few do not", { skip }, async () => {
+test("a flood of key updates closes the connection, but a few do not", async () => {
   const testPort = await new TestPort().open();
   for (const [count, isClosed] of [
     [100, false],
@@ -471,12 +532,12 @@ test("a flood of key updates closes the connection, but a few do not", { skip },
       .on("keylog", (line) => lines.push(`${line}`.trim()))
       .on("error", () => {});
     const socket = (await accepted).resume();
-    let seenCount = 0;
-    socket.on("keylog", () => seenCount++);
+    let hasData = false;
+    socket.on("data", () => (hasData = true));
     const secret = lines.find((line) => line.startsWith("CLIENT_TRAFFIC_SECRET_0"))!.split(" ")[2]!;
     raw.write(keyUpdates(Buffer.from(secret, "hex"), count));
-    await until(() => socket.destroyed || seenCount === count);
-    assert.equal(socket.destroyed, isClosed);
+    await until(() => socket.destroyed || hasData);
+    assert.deepEqual([socket.destroyed, hasData], [isClosed, !isClosed]);
     raw.destroy();
   }
 });

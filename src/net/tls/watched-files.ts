@@ -9,11 +9,11 @@ import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import { nodeTls } from "../lazy-node.ts";
 import { PEM_CERTIFICATE_PATTERN } from "./certificate-checks.ts";
+import { installChainVerifier } from "./chain-verifier.ts";
 import { parseCertificates } from "./chains.ts";
 import { type ContextOptions, contextOptions } from "./context.ts";
 import type { TlsOptions } from "./options.ts";
 import type { TrustStore } from "./trust-store.ts";
-import { stopAtUntrustedChains } from "./untrusted-chains.ts";
 
 /** Running out of file descriptors says nothing about the files. */
 const TRANSIENT_CODES: readonly (string | undefined)[] = ["EMFILE", "ENFILE"];
@@ -120,7 +120,7 @@ export class ReloadingTlsContext {
         const previous = this.#trust;
         const options = contextOptions(tls, verifiesRemote, { nowMs: clock.wallMs(), previous });
         const partial = createPartialContext(tls, options);
-        stopAtUntrustedChains(partial.context);
+        installChainVerifier(partial.context);
         this.#trust = options.trust;
         this.#cas = undefined;
         this.#staleAfterMs = options.trust?.staleAfterMs ?? Number.POSITIVE_INFINITY;

@@ -28,7 +28,7 @@ export class CertificateAuthority {
   readonly certFile: string;
   readonly cert: string;
   readonly #name: string;
-  readonly #key: string;
+  readonly key: string;
   readonly #directory: string;
   readonly #revoked: string[] = [];
 
@@ -38,12 +38,12 @@ export class CertificateAuthority {
       hosts: [],
       commonName: name,
       isCa: true,
-      issuer: parent === undefined ? undefined : { commonName: parent.#name, key: parent.#key },
+      issuer: parent === undefined ? undefined : { commonName: parent.#name, key: parent.key },
       ...validity(days),
     });
     this.#directory = directory;
     this.#name = name;
-    this.#key = key;
+    this.key = key;
     this.cert = cert;
     this.certFile = join(directory, `${name}.crt`);
     writeFileSync(this.certFile, cert);
@@ -59,7 +59,7 @@ export class CertificateAuthority {
       hosts: options.hosts ?? ["127.0.0.1"],
       commonName,
       usages: options.usages,
-      issuer: { commonName: this.#name, key: this.#key },
+      issuer: { commonName: this.#name, key: this.key },
       isCa: false,
       ...validity(options.days ?? 100, options.ageDays),
     });

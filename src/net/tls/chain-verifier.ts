@@ -1,0 +1,114 @@
+// Replaces Node's verification callback through the FFI, so that chains are treated as in Go.
+//
+// Node tells OpenSSL to continue after every error, so that JavaScript can decide afterward.
+// OpenSSL then checks the signatures and name constraints of a chain that anyone can make up, which
+// takes up to four seconds. Node also keeps that chain in memory until the handshake ends, and
+// Node.js 20 crashes when it converts some certificates to objects. Our callback gives up as soon
+// as the chain cannot lead to a trusted CA. A server then ends the handshake with an alert. A
+// client completes the handshake, and finds the error afterward.
+//
+// Node also has no way to return the verified chain. It links the certificates that were sent, by
+// name and in their order. Our callback therefore moves the verified ones to the front.
+
+import type { SecureContext } from "node:tls";
+import { nativeCallback } from "../../io/libc.ts";
+import { DerReader, firstSequenceIn } from "./der.ts";
+import { type OpenSsl, openSsl, type Pointer, sslContextOf } from "./openssl.ts";
+
+const CERT_REJECTED = 28;
+/**
+ * The errors that end a verification, by their numbers in OpenSSL's x509_vfy.h. After any other
+ * error, such as an expiry, it continues, so that the rejection can name the client and the cause.
+ * OpenSSL checks signatures from the trusted CA downward, and name constraints after them.
+ */
+const UNTRUSTED_ERRORS: ReadonlySet<number> = new Set([
+  2, // UNABLE_TO_GET_ISSUER_CERT
+  6, // UNABLE_TO_DECODE_ISSUER_PUBLIC_KEY
+  7, // CERT_SIGNATURE_FAILURE
+  18, // DEPTH_ZERO_SELF_SIGNED_CERT
+  19, // SELF_SIGNED_CERT_IN_CHAIN
+  20, // UNABLE_TO_GET_ISSUER_CERT_LOCALLY
+  21, // UNABLE_TO_VERIFY_LEAF_SIGNATURE
+  22, // CERT_CHAIN_TOO_LONG
+  27, // CERT_UNTRUSTED
+  CERT_REJECTED,
+  79, // INVALID_CA
+]);
+
+/** NID_crl_distribution_points in OpenSSL. */
+const CRL_POINTS_EXTENSION_ID = 103;
+/** The tags in a distribution point (RFC 5280, 4.2.1.13). */
+const PointTag = { Name: 0xa0, FullName: 0xa0, Reasons: 0x81, CrlIssuer: 0xa2 } as const;
+
+/** Native callbacks are never freed, so all contexts share this one. */
+let verifier: unknown;
+
+/** Changes how `context` verifies the other side. Does nothing if the FFI is not available. */
+export function installChainVerifier(context: SecureContext): void {
+  const ssl = openSsl();
+  const sslContext = sslContextOf(context);
+  if (ssl === null || sslContext === undefined) return;
+  verifier ??= createVerifier(ssl);
+  ssl.SSL_CTX_set_cert_verify_callback(sslContext, verifier, null);
+}
+
+function createVerifier(ssl: OpenSsl): unknown {
+  const step = nativeCallback(["int", "uintptr_t"], (isOk, verification) =>
+    isOk === 0 && UNTRUSTED_ERRORS.has(ssl.X509_STORE_CTX_get_error(verification)) ? 0 : 1,
+  );
+  return nativeCallback(["uintptr_t", "uintptr_t"], (verification) => {
+    const sent = ssl.X509_STORE_CTX_get0_untrusted(verification);
+    if (!itemsOf(ssl, sent).every((certificate) => hasPlainCrlPoints(ssl, certificate))) {
+      ssl.X509_STORE_CTX_set_error(verification, CERT_REJECTED);
+      return 0;
+    }
+    ssl.X509_STORE_CTX_set_verify_cb(verification, step);
+    const result = ssl.X509_verify_cert(verification);
+    // Node reports the oldest queued error, which would be a detail of a failed signature check.
+    if (result <= 0) ssl.ERR_clear_error();
+    else moveToFront(ssl, sent, itemsOf(ssl, ssl.X509_STORE_CTX_get0_chain(verification)));
+    return result;
+  });
+}
+
+/** Returns the items of an OpenSSL stack. */
+function itemsOf(ssl: OpenSsl, stack: Pointer): Pointer[] {
+  return Array.from({ length: ssl.OPENSSL_sk_num(stack) }, (_, at) =>
+    ssl.OPENSSL_sk_value(stack, at),
+  );
+}
+
+/** Reorders `stack` so that it begins with those of `items` that it contains. */
+function moveToFront(ssl: OpenSsl, stack: Pointer, items: readonly Pointer[]): void {
+  for (const item of items.toReversed()) {
+    if (ssl.OPENSSL_sk_delete_ptr(stack, item) !== 0) ssl.OPENSSL_sk_unshift(stack, item);
+  }
+}
+
+/**
+ * Returns false if a CRL distribution point is malformed, or is named relative to the issuer. Go
+ * rejects both. OpenSSL 3.0 copies the issuer's name for each relative name before it verifies
+ * anything, so a certificate of 42 kB can take it 3 s and 370 MB.
+ */
+function hasPlainCrlPoints(ssl: OpenSsl, certificate: Pointer): boolean {
+  const at = ssl.X509_get_ext_by_NID(certificate, CRL_POINTS_EXTENSION_ID, -1);
+  if (at < 0) return true;
+  const value = ssl.X509_EXTENSION_get_data(ssl.X509_get_ext(certificate, at));
+  const der = new Uint8Array(ssl.ASN1_STRING_length(value));
+  ssl.memcpy(der, ssl.ASN1_STRING_get0_data(value), der.length);
+  try {
+    const point = new DerReader(firstSequenceIn(der));
+    while (point.next()) if (!isPlainCrlPoint(point.sequence())) return false;
+    return true;
+  } catch {
+    return false;
+  }
+}
+
+/** Lists the tags to accept, because OpenSSL also reads other encodings of a relative name. */
+function isPlainCrlPoint(point: Uint8Array): boolean {
+  const field = new DerReader(point);
+  if (!field.next()) return true;
+  if (field.tag === PointTag.Name) return point[field.start] === PointTag.FullName;
+  return field.tag === PointTag.Reasons || field.tag === PointTag.CrlIssuer;
+}

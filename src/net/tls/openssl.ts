@@ -1,0 +1,53 @@
+// FFI bindings for the OpenSSL that Node embeds, for behavior that Node has no option for.
+
+import type { SecureContext } from "node:tls";
+import { inspect } from "node:util";
+import { type LibcFunction, libcFunction } from "../../io/libc.ts";
+
+/** A memory address. koffi returns a number if that is exact. */
+export type Pointer = number | bigint;
+
+/** The C signature of each function, in which `f` stands for its name. */
+const SIGNATURES = {
+  ASN1_STRING_get0_data: "uintptr_t f(uintptr_t)",
+  ASN1_STRING_length: "int f(uintptr_t)",
+  ERR_clear_error: "void f()",
+  OPENSSL_sk_delete_ptr: "uintptr_t f(uintptr_t, uintptr_t)",
+  OPENSSL_sk_num: "int f(uintptr_t)",
+  OPENSSL_sk_unshift: "int f(uintptr_t, uintptr_t)",
+  OPENSSL_sk_value: "uintptr_t f(uintptr_t, int)",
+  SSL_CTX_set_cert_verify_callback: "void f(uintptr_t, void *, void *)",
+  X509_EXTENSION_get_data: "uintptr_t f(uintptr_t)",
+  X509_STORE_CTX_get0_chain: "uintptr_t f(uintptr_t)",
+  X509_STORE_CTX_get0_untrusted: "uintptr_t f(uintptr_t)",
+  X509_STORE_CTX_get_error: "int f(uintptr_t)",
+  X509_STORE_CTX_set_error: "void f(uintptr_t, int)",
+  X509_STORE_CTX_set_verify_cb: "void f(uintptr_t, void *)",
+  X509_get_ext: "uintptr_t f(uintptr_t, int)",
+  X509_get_ext_by_NID: "int f(uintptr_t, int, int)",
+  X509_verify_cert: "int f(uintptr_t)",
+  memcpy: "uintptr_t f(void *, uintptr_t, size_t)",
+} as const;
+
+export type OpenSsl = Readonly<Record<keyof typeof SIGNATURES, LibcFunction>>;
+
+let functions: OpenSsl | null | undefined;
+
+/** Returns OpenSSL's functions, or null if the FFI or any of them is missing. */
+export function openSsl(): OpenSsl | null {
+  if (functions !== undefined) return functions;
+  const bound = Object.entries(SIGNATURES).map(
+    ([name, signature]) => [name, libcFunction(signature.replace(" f(", ` ${name}(`))] as const,
+  );
+  const isComplete = bound.every(([, binding]) => binding !== undefined);
+  functions = isComplete ? (Object.fromEntries(bound) as OpenSsl) : null;
+  return functions;
+}
+
+/** Returns the address of the context's SSL_CTX, or undefined if Node does not reveal it. */
+export function sslContextOf(context: SecureContext): Pointer | undefined {
+  // Node exposes the SSL_CTX for native addons. Only `inspect` reveals its address to JavaScript.
+  const { _external } = context.context as { readonly _external?: object };
+  const address = /^\[External: ([0-9a-f]+)\]$/.exec(inspect(_external, { colors: false }))?.[1];
+  return address === undefined ? undefined : BigInt(`0x${address}`);
+}
