@@ -117,7 +117,7 @@ function assertCovers(ours: HttpResult, stock: HttpResult, what: string): void {
 
 /** The input that only etcd 3.4 and 3.5 accept, by our error message. */
 const LAX_INPUT =
-  /duplicate field|is already set|bytes field \w+: \[|int64 field \w+: "( \d|\d )"|unexpected token null/;
+  /is already set|bytes field \w+: \[|int64 field \w+: "( \d|\d )"|unexpected token null/;
 
 /** Returns our reason for rejecting the body, or "". */
 function parseErrorOf({ path, body }: JsonCall): string {
@@ -132,8 +132,8 @@ function parseErrorOf({ path, body }: JsonCall): string {
   }
 }
 
-/** A duplicate field. Our error can be about its first value, which the old releases ignore. */
-const DUPLICATE_FIELD = /("\w+":)[^{}]*\1/;
+/** Matches the body, because our error can be about the first value, which old releases ignore. */
+const DUPLICATE_FIELD = /("\w+":)(?:"[^"]*"|\{\}|[^{}"])*\1/;
 /** An undefined sort order, which is rejected, crashes the old releases. */
 const UNDEFINED_SORT = /"sort_?[oOtT]\w+":(99|-1|[5-9])/;
 /** Of several mistakes in one transaction, the releases report different ones. */
@@ -145,12 +145,13 @@ for (const release of ["3.4", "3.5.1"] as const) {
     OPTIONS,
     async (context) => {
       const [stock, ours] = await startPair(context, release);
+      const exemptions = new Exemptions();
       let comparedCount = 0;
       for (const call of fc.sample(jsonCalls, { seed: SEED, numRuns: CALLS })) {
         const isListed =
-          LAX_INPUT.test(parseErrorOf(call)) ||
-          DUPLICATE_FIELD.test(call.body) ||
-          UNDEFINED_SORT.test(call.body);
+          exemptions.applies("lax input", LAX_INPUT.test(parseErrorOf(call))) ||
+          exemptions.applies("a duplicate field", DUPLICATE_FIELD.test(call.body)) ||
+          exemptions.applies("an undefined sort order", UNDEFINED_SORT.test(call.body));
         // The old releases have no route for HashKV.
         if (isListed || call.path.endsWith("/hashkv")) continue;
         const expected = await send(stock, call);
@@ -160,10 +161,12 @@ for (const release of ["3.4", "3.5.1"] as const) {
         const isMistake = [text, JSON.stringify(actual.body)].every((body) =>
           TXN_MISTAKE.test(body),
         );
-        if (call.path.endsWith("/txn") && isMistake) continue;
+        const isTxn = call.path.endsWith("/txn");
+        if (exemptions.applies("a transaction with mistakes", isTxn && isMistake)) continue;
         assertCovers(actual, expected, `${call.path} ${call.body}`);
         comparedCount++;
       }
+      context.diagnostic(`${exemptions}`);
       assert.ok(comparedCount > CALLS / 3, `only ${comparedCount} responses were compared`);
     },
   );
