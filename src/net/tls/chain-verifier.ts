@@ -8,7 +8,7 @@
 // client completes the handshake, and finds the error afterward.
 //
 // Node also has no way to return the verified chain. It links the certificates that were sent, by
-// name and in their order. Our callback therefore moves the verified ones to the front.
+// name and in their order. Our callback therefore puts the verified issuers first.
 
 import type { SecureContext } from "node:tls";
 import { nativeCallback } from "../../io/libc.ts";
@@ -66,7 +66,7 @@ function createVerifier(ssl: OpenSsl): unknown {
     const result = ssl.X509_verify_cert(verification);
     // Node reports the oldest queued error, which would be a detail of a failed signature check.
     if (result <= 0) ssl.ERR_clear_error();
-    else moveToFront(ssl, sent, itemsOf(ssl, ssl.X509_STORE_CTX_get0_chain(verification)));
+    else orderIssuers(ssl, sent, ssl.X509_STORE_CTX_get0_chain(verification));
     return result;
   });
 }
@@ -78,10 +78,17 @@ function itemsOf(ssl: OpenSsl, stack: Pointer): Pointer[] {
   );
 }
 
-/** Reorders `stack` so that it begins with those of `items` that it contains. */
-function moveToFront(ssl: OpenSsl, stack: Pointer, items: readonly Pointer[]): void {
-  for (const item of items.toReversed()) {
-    if (ssl.OPENSSL_sk_delete_ptr(stack, item) !== 0) ssl.OPENSSL_sk_unshift(stack, item);
+/**
+ * Moves the verified issuers in `sent` to directly after its first certificate. That certificate
+ * must never move, because OpenSSL takes it as the other side's identity after this callback. The
+ * verified chain can contain the CA file's copy of any certificate, including the first.
+ */
+function orderIssuers(ssl: OpenSsl, sent: Pointer, verified: Pointer): void {
+  const issuers = itemsOf(ssl, sent).slice(1);
+  for (const issuer of itemsOf(ssl, verified).reverse()) {
+    if (!issuers.includes(issuer)) continue;
+    ssl.OPENSSL_sk_delete_ptr(sent, issuer);
+    ssl.OPENSSL_sk_insert(sent, issuer, 1);
   }
 }
 

@@ -242,6 +242,16 @@ test("an intermediate CA in the bundle is a trust anchor", async () => {
   assert.equal(await testPort.connect(authority.issue("other", { hosts: [] })), undefined);
 });
 
+test("a client whose own certificate is in the bundle is identified by that certificate", async () => {
+  const middle = new CertificateAuthority(root, "unlisted", authority);
+  const pinned = middle.issue("pinned", { hosts: [] });
+  const testPort = await new TestPort({ trustedCaFile: pinned.certFile }).open();
+  let name = "";
+  testPort.serve = (socket) => void socket.write((name = clientNameOf(socket)));
+  assert.ok(await testPort.connect({ ...pinned, cert: pinned.cert + middle.cert }));
+  assert.equal(name, "pinned");
+});
+
 test("a certificate that fails OpenSSL's key usage check is rejected", async () => {
   const certificates = join(findRoot(), "test/integration/security/certificates");
   const testPort = await new TestPort({ trustedCaFile: join(certificates, "trusted.pem") }).open();
