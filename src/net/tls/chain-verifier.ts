@@ -15,6 +15,7 @@ import { nativeCallback } from "../../io/libc.ts";
 import { DerReader, firstSequenceIn } from "./der.ts";
 import { type OpenSsl, openSsl, type Pointer, sslContextOf } from "./openssl.ts";
 
+const SSL_VERIFY_PEER = 1;
 const CERT_REJECTED = 28;
 /**
  * The errors that end a verification, by their numbers in OpenSSL's x509_vfy.h. After any other
@@ -59,7 +60,7 @@ function createVerifier(ssl: OpenSsl): unknown {
   return nativeCallback(["uintptr_t", "uintptr_t"], (verification) => {
     const sent = ssl.X509_STORE_CTX_get0_untrusted(verification);
     if (!itemsOf(ssl, sent).every((certificate) => hasPlainCrlPoints(ssl, certificate))) {
-      ssl.X509_STORE_CTX_set_error(verification, CERT_REJECTED);
+      abortHandshake(ssl, verification);
       return 0;
     }
     ssl.X509_STORE_CTX_set_verify_cb(verification, step);
@@ -69,6 +70,13 @@ function createVerifier(ssl: OpenSsl): unknown {
     else orderIssuers(ssl, sent, ssl.X509_STORE_CTX_get0_chain(verification));
     return result;
   });
+}
+
+/** Makes a failed verification end the handshake, even on a client. */
+function abortHandshake(ssl: OpenSsl, verification: Pointer): void {
+  const index = ssl.SSL_get_ex_data_X509_STORE_CTX_idx();
+  ssl.SSL_set_verify(ssl.X509_STORE_CTX_get_ex_data(verification, index), SSL_VERIFY_PEER, null);
+  ssl.X509_STORE_CTX_set_error(verification, CERT_REJECTED);
 }
 
 /** Returns the items of an OpenSSL stack. */

@@ -30,9 +30,9 @@ const UNCHECKED_CHAIN = verificationError(
 /**
  * Returns why a chain from `peerChain` is rejected, or null. `cas` are the trusted CAs.
  *
- * Node links a chain by names alone. Without the FFI (see chain-verifier.ts), a forged or expired
- * namesake could thus take the place of the revoked CA that OpenSSL has verified. The chain must
- * therefore lead to a trusted CA by itself.
+ * Node links a chain by names alone, so a forged or expired namesake could take the place of the
+ * revoked CA that OpenSSL has verified. The chain must therefore lead by itself to a trusted CA
+ * that is not revoked.
  */
 export function revocationError(
   chain: readonly X509Certificate[],
@@ -44,14 +44,15 @@ export function revocationError(
     // have sent a trusted CA, so that counts as revoked only if the list is from its own issuer.
     const isTrusted = link !== chain[0] && cas.some((ca) => ca.raw.equals(link.raw));
     const serial = serialText(link.serialNumber);
-    if (list.has(serial) && (!isTrusted || list.isFromIssuerOf(link, serial))) {
+    if (isTrusted ? list.isRevokedByIssuer(link) : list.has(serial)) {
       return `transport: certificate serial ${serial} revoked`;
     }
   }
   const isUsableCa = ({ ca, validFrom, validTo }: X509Certificate): boolean =>
     ca && Date.parse(validFrom) <= nowMs && nowMs <= Date.parse(validTo);
   const end = chain.findIndex((link, at) => at > 0 && !isUsableCa(link));
-  return signersOf(end < 0 ? chain : chain.slice(0, end), cas).length > 0 ? null : UNCHECKED_CHAIN;
+  const signers = signersOf(end < 0 ? chain : chain.slice(0, end), cas);
+  return signers.some((ca) => !list.isRevokedByIssuer(ca)) ? null : UNCHECKED_CHAIN;
 }
 
 /** One CertificateList, as DER. */
@@ -87,8 +88,10 @@ export class RevocationList {
     return isRevoked;
   }
 
-  /** Reports whether it was the certificate's own issuer that revoked `serial`. */
-  isFromIssuerOf(certificate: X509Certificate, serial: string): boolean {
+  /** Reports whether a list from the certificate's own issuer has its serial number. */
+  isRevokedByIssuer(certificate: X509Certificate): boolean {
+    const serial = serialText(certificate.serialNumber);
+    if (!this.has(serial)) return false;
     const wanted = issuerOf(certificate.raw);
     return this.#crls.some(
       ({ issuer, entries }) => Buffer.compare(issuer, wanted) === 0 && hasSerial(entries, serial),

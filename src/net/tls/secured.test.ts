@@ -22,7 +22,13 @@ import {
 import { join } from "node:path";
 import { duplexPair } from "node:stream";
 import { after, test } from "node:test";
-import { type ConnectionOptions, connect, createSecureContext, TLSSocket } from "node:tls";
+import {
+  type ConnectionOptions,
+  connect,
+  createSecureContext,
+  createServer as createTlsServer,
+  TLSSocket,
+} from "node:tls";
 import { AsnConvert, OctetString } from "@peculiar/asn1-schema";
 import * as x509 from "@peculiar/asn1-x509";
 import { SteppedClock } from "../../../test/support/manual-clock.ts";
@@ -33,6 +39,7 @@ import { until } from "../../../test/support/until.ts";
 import { silentLogger } from "../../base/log.ts";
 import { clientNameOf } from "../remote-address.ts";
 import { TlsAcceptor } from "./acceptor.ts";
+import { installChainVerifier } from "./chain-verifier.ts";
 import { checkTlsFiles } from "./context.ts";
 import { HandshakeQueue } from "./handshake-queue.ts";
 import type { TlsOptions } from "./options.ts";
@@ -420,7 +427,7 @@ function withCrlPoints(hex: string): Identity {
   return { ...client, cert: new X509Certificate(der).toString() };
 }
 
-test("as in Go, a CRL distribution point must not be named relative to the issuer", async () => {
+test("as in Go, a CRL distribution point must not be named relative to the issuer", async (t) => {
   const testPort = await new TestPort({ trustedCaFile: authority.certFile }).open();
   const url = "3007 a005 a003 860178";
   const name = "a10a 3008 0603550403 0c0178";
@@ -431,21 +438,38 @@ test("as in Go, a CRL distribution point must not be named relative to the issue
     [`3080 300e a00c ${name} 0000`, false],
     [`3011 300f bf000c ${name}`, false],
   ] as const) {
-    assert.equal((await testPort.connect(withCrlPoints(points))) !== undefined, isAdmitted, points);
+    const identity = withCrlPoints(points);
+    assert.equal((await testPort.connect(identity)) !== undefined, isAdmitted, points);
   }
+
+  // A client must end the handshake too, because the rest of it would expand the names.
+  const { cert, key } = withCrlPoints(`3010 300e a00c ${name}`);
+  const rogue = createTlsServer({ cert, key, maxVersion: "TLSv1.2" }).listen(0, "127.0.0.1");
+  t.after(() => rogue.close());
+  await once(rogue, "listening");
+  const secureContext = createSecureContext({ ca: authority.cert });
+  installChainVerifier(secureContext);
+  const { port } = rogue.address() as AddressInfo;
+  const socket = connect({ port, host: "127.0.0.1", secureContext, rejectUnauthorized: false });
+  t.after(() => socket.destroy());
+  await assert.rejects(once(socket, "secureConnect"));
 });
 
 test("a trusted CA is revoked only by its own issuer's list", async () => {
   const top = new CertificateAuthority(root, "upper");
   const middle = new CertificateAuthority(root, "listed-middle", top);
   const leaf = middle.issue("leaf", { hosts: [] });
+  const namesake = new CertificateAuthority(mkdtempSync(join(root, "other-")), "listed-middle")
+    .cert;
   const trustedCaFile = join(root, "both.crt");
   writeFileSync(trustedCaFile, middle.cert + top.cert);
   // Many guides give an intermediate CA and its first certificate the same serial number.
   for (const issuer of [middle, top]) {
     issuer.revoke({ ...leaf, cert: middle.cert });
     const testPort = await new TestPort({ trustedCaFile, crlFile: issuer.crlFile }).open();
-    assert.equal((await testPort.connect(leaf)) === undefined, issuer === top);
+    for (const cert of [leaf.cert, leaf.cert + namesake]) {
+      assert.equal((await testPort.connect({ ...leaf, cert })) === undefined, issuer === top);
+    }
   }
 });
 
