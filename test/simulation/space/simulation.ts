@@ -86,6 +86,9 @@ const FILE_HEADROOM_BYTES = 140_000;
 /** A member learns that a peer's disk is full from reports, which it requests at this interval. */
 const REPORT_INTERVAL_MS = 10_000;
 
+/** How long a follower may need after a fault to apply what it has missed, and to trim its WAL. */
+const CATCH_UP_MS = 1000;
+
 /** The only cases in which a run accepts what would otherwise break a promise. */
 const EXEMPTIONS = [
   "a write fails during a fault, but not for a shortage",
@@ -231,6 +234,8 @@ class SpaceSimulation {
   #memoryLimitBytes = Infinity;
   #sequence = 0;
   #endFault: (() => void) | undefined;
+  /** The follower whose fault has ended last, and when. */
+  #returned = { at: 0, atMs: 0 };
   /** The size of history at the last two evictions. */
   #peakBytes: [number, number] = [0, 0];
   /** The same for the memory of history. */
@@ -276,10 +281,11 @@ class SpaceSimulation {
     }
     cluster.onFatal = (at, error) => {
       const { member, machine } = cluster.node(at);
-      const isBehind = member!.mvcc.currentRevision < this.#ledger.revision - plan.writers;
+      const isCatchingUp =
+        at === this.#returned.at && cluster.world.nowMs - this.#returned.atMs < CATCH_UP_MS;
       const isAllowed = excuse(
         "a follower exits while it catches up on a volume that a retention has filled",
-        plan.retention !== undefined && plan.hasFaults && isBehind && /ENOSPC/.test(error.message),
+        plan.retention !== undefined && isCatchingUp && /ENOSPC/.test(error.message),
       );
       require(isAllowed, "5: history does not fill the disk", () => `${error}`);
       if (this.#watcher?.member === member) this.#watcher = undefined;
@@ -503,10 +509,13 @@ class SpaceSimulation {
     } else if (cluster.size === 1)
       this.#inject(this.#random.pick(["crash", "restart"] as const), 1)();
     else if (cluster.running.length === cluster.size) {
-      this.#endFault = this.#inject(
-        this.#random.pick(FAULTS),
-        1 + this.#random.below(cluster.size),
-      );
+      const fault = this.#random.pick(FAULTS);
+      const at = 1 + this.#random.below(cluster.size);
+      const endFault = this.#inject(fault, at);
+      this.#endFault = () => {
+        endFault();
+        this.#returned = { at, atMs: cluster.world.nowMs };
+      };
     }
   }
 
