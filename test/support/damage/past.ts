@@ -74,7 +74,7 @@ export async function createPast(root: string, etcd: string, random: SimRandom):
     const flags = [
       ...FAST_FLAGS,
       `--snapshot-count=${snapshotCount}`,
-      ...(program === OUR_ETCD ? backupFlags : []),
+      ...(program === OUR_ETCD ? ["--auth-legacy-access=deny", ...backupFlags] : []),
     ];
     steps.push(`${program}${round === agedRound ? ", purged" : ""}`);
     const member = await MemberProcess.start(program, dataDir, ports, flags);
