@@ -13,7 +13,7 @@ import { ROOT_LOGIN } from "../large-fixture.ts";
 import { MemberProcess, OUR_ETCD } from "../member-process.ts";
 import { freePorts } from "../ports.ts";
 import { programPath } from "../programs.ts";
-import { until } from "../until.ts";
+import { atIntervals, until } from "../until.ts";
 import { type Image, readImage } from "./images.ts";
 import { FAST_FLAGS } from "./writer.ts";
 
@@ -82,15 +82,22 @@ export async function createPast(root: string, etcd: string, random: SimRandom):
       readdirSync(`${dataDir}/member/wal`)
         .filter((name) => name.endsWith(".wal"))
         .sort();
+    const isArchiving = flags.includes("--backup-continuous");
     const purged = round === agedRound ? segments() : [];
     try {
       // A put with an unknown lease fills the WAL, but not the database.
       const filler = { key: bytes("filler"), value: Buffer.alloc(1_000_000, 1), lease: 1n };
       await work(member, random, { round, hasAuth: round >= authRound }, async ({ kv }) => {
         while (segments().length === purged.length) await assert.rejects(kv.put(filler));
+        // A segment can be purged only after a later snapshot. Continuous backup delays snapshots
+        // until their entries are archived, which can take longer than the rest of this round.
+        if (purged.length === 0 || !isArchiving) return;
+        await until(async () => {
+          await assert.rejects(kv.put({ ...filler, value: bytes("") }));
+          return hasSnapshotIn(segments().at(-1)!, member.log);
+        }, atIntervals);
       });
-      if (flags.includes("--backup-continuous"))
-        await until(() => existsSync(`${dataDir}/member/quorate-last-backup`));
+      if (isArchiving) await until(() => existsSync(`${dataDir}/member/quorate-last-backup`));
     } finally {
       await member.stop();
     }
@@ -99,6 +106,13 @@ export async function createPast(root: string, etcd: string, random: SimRandom):
   }
   restore();
   return { steps, images, firstOwn, restored: readImage(new NodeDisk(), dataDir) };
+}
+
+/** True if Quorate has logged a snapshot at or after the first entry of the WAL segment. */
+function hasSnapshotIn(segment: string, log: string): boolean {
+  const firstIndex = Number.parseInt(segment.split("-")[1]!, 16);
+  const saved = [...log.matchAll(/"saved snapshot to disk","snapshot-index":(\d+)/g)];
+  return saved.some(([, index]) => Number(index) >= firstIndex);
 }
 
 async function work(
