@@ -15,6 +15,9 @@ const requireModule = createRequire(import.meta.url);
 /** Returns the result of the C function. If it is negative, `lastError` has the reason. */
 export type LibcFunction = (...args: readonly unknown[]) => number;
 
+/** A function for C to call. koffi passes an integer as a number if that is exact. */
+type Callback = (...args: readonly (number | bigint)[]) => number;
+
 /**
  * The subset of koffi's API that we use, declared here because the package may not be installed.
  */
@@ -25,7 +28,7 @@ interface Koffi {
   address(bytes: Uint8Array): bigint;
   proto(result: string, parameters: readonly string[]): unknown;
   pointer(type: unknown): unknown;
-  register(callback: LibcFunction, type: unknown): unknown;
+  register(callback: Callback, type: unknown): unknown;
 }
 
 /** Undefined before the first attempt to load koffi, and null if that attempt failed. */
@@ -74,7 +77,7 @@ export function addressOf(bytes: Uint8Array): bigint {
  * Returns a pointer to a C function that calls `callback` and returns its result as an int. It is
  * never freed, and must be called on this thread. `libcFunction` must have succeeded before.
  */
-export function nativeCallback(parameters: readonly string[], callback: LibcFunction): unknown {
+export function nativeCallback(parameters: readonly string[], callback: Callback): unknown {
   const { koffi } = library!;
   return koffi.register(callback, koffi.pointer(koffi.proto("int", parameters)));
 }
