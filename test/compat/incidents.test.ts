@@ -41,8 +41,8 @@ for (const name of ["root", "hung", "next", "quiet", "leaker", "old", "new", "sh
 }
 await auth.authEnable();
 
-async function etcdctl(command: string, user = "root"): Promise<string> {
-  const flags = [`--endpoints=${cluster.endpoints[0]}`, `--user=${user}:words`];
+async function etcdctl(command: string, user = "root", member = 0): Promise<string> {
+  const flags = [`--endpoints=${cluster.endpoints[member]}`, `--user=${user}:words`];
   return (await promisify(execFile)(programPath("etcdctl"), [...flags, ...command.split(" ")]))
     .stdout;
 }
@@ -94,7 +94,11 @@ test("an application goes quiet, and its lease expires", async (t) => {
   await quiet.request("campaign /service/main pg1");
   await untilShown("lease inspect /service/", /holder .*\w{16} +\d+s ago/);
   quiet.freeze();
-  const out = await untilShown("lease inspect /service/", /Expired leases.*: 1/);
+  await untilShown("lease inspect /service/", /Expired leases.*: 1/);
+  // Only the member that served the client can name it, and it may apply the expiry a few
+  // milliseconds after the leader. A linearizable read through that member waits for that.
+  await etcdctl("get /service/", "quiet", /* member */ 1);
+  const out = await etcdctl("lease inspect /service/");
   t.diagnostic(out);
   const row = `${quiet.lease} +3s +(${TIME}) +\\d+ +(${TIME}) +address=\\S+ user=quiet .* 1: /service/main/`;
   const [, expired, renewed] = new RegExp(row).exec(out) ?? assert.fail(out);

@@ -26,7 +26,7 @@ while they had keys, unless they were never renewed. A prefix, such as the name 
 leases that have a key under it. With authentication, only root may run the command.
 
 CLIENT is the client that last renewed the lease, through any member. Members keep this only in memory,
-so it is "unknown" if the member that served the client has restarted, is down or runs etcd.
+so it is "unknown" if the member that served the client has restarted, is down, lags or runs etcd.
 
 Locks are recognized by their keys, NAME/LEASE-ID, as etcd's libraries create them. A lock that is a
 single key, such as Patroni's, is listed with the leases. If the handover of a lock has been compacted,
