@@ -1,5 +1,6 @@
 // Formats a run's plan and the state of its members for the failure report.
 
+import { listSegments } from "../../../src/storage/wal/segment.ts";
 import type { SimCluster } from "./cluster.ts";
 import type { SimNode } from "./sim-node.ts";
 import type { Run } from "./simulation.ts";
@@ -50,9 +51,9 @@ function rowOf(node: SimNode, workload: Workload | undefined): string[] {
 function walOf({ machine }: SimNode): string {
   const directory = "/data/member/wal";
   if (!machine.disk.exists(directory)) return "none";
-  const segments = machine.disk.list(directory).filter((name) => name.endsWith(".wal"));
-  const [sequence, index] = (segments.at(-1) ?? "0-0.wal").replace(".wal", "").split("-");
-  return `${Number.parseInt(sequence!, 16)}@${Number.parseInt(index!, 16)} of ${segments.length}`;
+  const segments = listSegments(machine.disk, directory);
+  const { sequence = 0, firstIndex = 0 } = segments.at(-1) ?? {};
+  return `${sequence}@${firstIndex} of ${segments.length}`;
 }
 
 /** Returns the end of a run's trace, its plan and final state, and its failure, if any. */

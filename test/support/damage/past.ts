@@ -3,10 +3,11 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { existsSync, mkdirSync, readdirSync, rmSync, writeFileSync } from "node:fs";
+import { existsSync, mkdirSync, rmSync, writeFileSync } from "node:fs";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { NodeDisk } from "../../../src/io/node-disk.ts";
+import { listSegments, type SegmentName } from "../../../src/storage/wal/segment.ts";
 import { CompareTarget } from "../../../src/wire/generated/enums/rpc-txn.ts";
 import type { SimRandom } from "../../simulation/sim-random.ts";
 import { ROOT_LOGIN } from "../large-fixture.ts";
@@ -78,10 +79,7 @@ export async function createPast(root: string, etcd: string, random: SimRandom):
     ];
     steps.push(`${program}${round === agedRound ? ", purged" : ""}`);
     const member = await MemberProcess.start(program, dataDir, ports, flags);
-    const segments = (): string[] =>
-      readdirSync(`${dataDir}/member/wal`)
-        .filter((name) => name.endsWith(".wal"))
-        .sort();
+    const segments = () => listSegments(new NodeDisk(), `${dataDir}/member/wal`);
     const isArchiving = flags.includes("--backup-continuous");
     const purged = round === agedRound ? segments() : [];
     try {
@@ -101,7 +99,7 @@ export async function createPast(root: string, etcd: string, random: SimRandom):
     } finally {
       await member.stop();
     }
-    for (const name of purged) rmSync(`${dataDir}/member/wal/${name}`, { force: true });
+    for (const { name } of purged) rmSync(`${dataDir}/member/wal/${name}`, { force: true });
     images.push(readImage(new NodeDisk(), dataDir));
   }
   restore();
@@ -109,8 +107,7 @@ export async function createPast(root: string, etcd: string, random: SimRandom):
 }
 
 /** True if Quorate has logged a snapshot at or after the first entry of the WAL segment. */
-function hasSnapshotIn(segment: string, log: string): boolean {
-  const firstIndex = Number.parseInt(segment.split("-")[1]!, 16);
+function hasSnapshotIn({ firstIndex }: SegmentName, log: string): boolean {
   const saved = [...log.matchAll(/"saved snapshot to disk","snapshot-index":(\d+)/g)];
   return saved.some(([, index]) => Number(index) >= firstIndex);
 }
