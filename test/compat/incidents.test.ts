@@ -96,7 +96,7 @@ test("an application goes quiet, and its lease expires", async (t) => {
   quiet.freeze();
   await untilShown("lease inspect /service/", /Expired leases.*: 1/);
   // Only the member that served the client can name it, and it may apply the expiry a few
-  // milliseconds after the leader. A linearizable read through that member waits for that.
+  // milliseconds after the leader. A linearizable read makes that member catch up first.
   await etcdctl("get /service/", "quiet", /* member */ 1);
   const out = await etcdctl("lease inspect /service/");
   t.diagnostic(out);
