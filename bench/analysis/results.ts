@@ -33,7 +33,7 @@ export function parseResults(text: string): StoredRow[] {
   return lines.map((line) => {
     const cells = line.split("\t");
     const entries = COLUMNS.map((column, index) => [column, cells[index]]);
-    const row = Object.fromEntries(entries) as Record<keyof StoredRow, string>;
+    const row = Object.fromEntries(entries) as Record<(typeof COLUMNS)[number], string>;
     return {
       ...row,
       baseline: Number(row.baseline),

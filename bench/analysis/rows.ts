@@ -1,5 +1,7 @@
 // The result type that all benchmarks produce: one metric of one workload, for both servers.
 
+import assert from "node:assert/strict";
+import { median } from "../harness/loads.ts";
 import type { Tools } from "../harness/scenarios.ts";
 import type { Binaries, ServerKind } from "../harness/servers.ts";
 
@@ -14,6 +16,16 @@ export interface Row {
   /** The project's performance target, such as "≥ 2.5×" or "≤ 50 ms". Empty if there is none. */
   readonly target: string;
   readonly missesTarget: boolean;
+  /** Absent if the servers were not measured in at least two alternating rounds. */
+  readonly spread?: Spread;
+}
+
+/** How Quorate's result divided by the baseline varied between the rounds. */
+export interface Spread {
+  readonly rounds: number;
+  /** NaN if the ratio is undefined in some round, as for two counts of 0. */
+  readonly lowRatio: number;
+  readonly highRatio: number;
 }
 
 export interface Bench {
@@ -42,18 +54,26 @@ export const SHORTFALL = { metric: "shortfall from the offered rate", maxPercent
 
 type Values = Readonly<Record<ServerKind, number>>;
 
-/** Returns a function that creates the rows of `workload`. List the primary metric first. */
+/** One server's result: a single value, or one sample for each of the alternating rounds. */
+type Measured = number | readonly number[];
+
+/**
+ * Returns a function that creates the rows of `workload`. List the primary metric first. A row that
+ * is given samples has their medians, and the range of the rounds' ratios.
+ */
 export function rowsFor(workload: string) {
   return (
     metric: string,
     unit: string,
-    values: Values | ((kind: ServerKind) => number),
+    values: Readonly<Record<ServerKind, Measured>> | ((kind: ServerKind) => Measured),
     { minRatio, maxRatio, min, max }: Target = {},
   ): Row => {
     const value = typeof values === "function" ? values : (kind: ServerKind) => values[kind];
-    const [baseline, quorate] = [value("stock"), value("quorate")];
+    const [baselines, samples] = [[value("stock")].flat(), [value("quorate")].flat()];
+    const [baseline, quorate] = [median(baselines), median(samples)];
+    const spread = baselines.length > 1 && { spread: spreadOf(baselines, samples) };
     const row = (target: string, isMet: boolean): Row => {
-      return { workload, metric, unit, baseline, quorate, target, missesTarget: !isMet };
+      return { workload, metric, unit, baseline, quorate, target, missesTarget: !isMet, ...spread };
     };
     if (minRatio !== undefined) return row(`≥ ${minRatio}×`, quorate / baseline >= minRatio);
     if (maxRatio !== undefined) return row(`≤ ${maxRatio}×`, quorate / baseline <= maxRatio);
@@ -61,6 +81,12 @@ export function rowsFor(workload: string) {
     if (max !== undefined) return row(`≤ ${formatValue(max, unit)}`, quorate <= max);
     return row("", true);
   };
+}
+
+function spreadOf(baselines: readonly number[], samples: readonly number[]): Spread {
+  assert.equal(samples.length, baselines.length, "both servers need one sample for each round");
+  const ratios = samples.map((sample, index) => sample / baselines[index]!);
+  return { rounds: ratios.length, lowRatio: Math.min(...ratios), highRatio: Math.max(...ratios) };
 }
 
 /** Returns a row for each server's p99 latency during background work, divided by its idle p99. */

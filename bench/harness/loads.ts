@@ -57,6 +57,25 @@ function sizedLoad({ load, step = 1000 }: LoadTarget, requests: number): Load {
 }
 
 /**
+ * Calls `measure` for both servers in each round, so that drift in host speed affects both. Returns
+ * a function that selects one field's samples for `rowsFor`.
+ */
+export async function alternate<Sample>(
+  rounds: number,
+  measure: (kind: ServerKind) => Promise<Sample>,
+): Promise<<Field extends keyof Sample>(field: Field) => Record<ServerKind, Sample[Field][]>> {
+  const [stock, quorate]: [Sample[], Sample[]] = [[], []];
+  for (let round = 0; round < rounds; round++) {
+    stock.push(await measure("stock"));
+    quorate.push(await measure("quorate"));
+  }
+  return (field) => ({
+    stock: stock.map((sample) => sample[field]),
+    quorate: quorate.map((sample) => sample[field]),
+  });
+}
+
+/**
  * Warms up both servers, and then runs the load for about `bench.seconds` per server and round. The
  * rounds alternate between the servers, so that drift in host speed affects both. Returns a
  * function that gives the medians of a field.
