@@ -121,7 +121,7 @@ export async function bundleStandalone(outdir: string): Promise<PackageInfo[]> {
     outdir,
     // An embedded bundle has no file of its own.
     banner: { js: declareModuleUrl("process.execPath") },
-    define: { ...COMMON_JS.define, QUORATE_BUNDLE_DIR: '""' },
+    define: { ...COMMON_JS.define, QUORATE_BUNDLE_DIR: '""', QUORATE_IS_EXECUTABLE: "true" },
   };
   const plugins = [externalizeLazyModules()];
   const programs = bundleScripts({ ...options, entryPoints: STANDALONE, plugins });

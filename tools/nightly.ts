@@ -46,7 +46,12 @@ const NIGHTLY_JOBS: readonly Job[] = [
     name: "simulator",
     command: `${SIM} --from $QUORATE_TEST_SEED --seeds 200 --jobs 2 --quiet --coverage`,
   },
-  { name: "parity", command: `${E2E} parity --seeds 3`, needs: FAULT_TOOLS },
+  {
+    name: "parity",
+    // Release binaries cannot overwrite lent bytes. The other parity jobs test those binaries.
+    command: `env -u QUORATE_PROGRAMS QUORATE_TEST_OVERWRITE=1 ${WITH_EMBEDDED_NODE} ${E2E} parity --seeds 3`,
+    needs: FAULT_TOOLS,
+  },
   {
     name: "etcd-robustness",
     command: `${E2E} robustness`,

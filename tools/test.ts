@@ -65,6 +65,9 @@ const { values: options, positionals: paths } = parseArgs({
   },
 });
 
+// The test processes and their servers inherit it. See src/base/loans.ts.
+process.env["QUORATE_TEST_OVERWRITE"] ??= "1";
+
 if (options.watch) watchTests();
 else await runTests(selectFiles());
 

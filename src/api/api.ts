@@ -9,6 +9,7 @@ import { hashKv } from "../server/integrity/hash-kv.ts";
 import type { Member } from "../server/member/member.ts";
 import { RequestField } from "../wire/internal-raft-request.ts";
 import { policyOf } from "../wire/method-policy.ts";
+import { withRequestLoans } from "../wire/request-loans.ts";
 import type { Caller, Method, MethodTable } from "../wire/rpc.ts";
 import { adminMethods } from "./admin.ts";
 import { authMethods } from "./auth/auth-service.ts";
@@ -42,10 +43,10 @@ export class Api {
     this.health = new HealthChecks({ status, reads, diskHealth }, log);
     this.guard = new Guard({ clock, log: member.log, options, status, reads, admission, budget });
     this.methods = new KeyedMap(
-      serviceMethods(member, budget).map(([path, method]) => [
-        path,
-        this.guard.wrap(path, policyOf(path).isAdminRead ? countAsRead(member, method) : method),
-      ]),
+      serviceMethods(member, budget).map(([path, method]) => {
+        const counted = policyOf(path).isAdminRead ? countAsRead(member, method) : method;
+        return [path, withRequestLoans(this.guard.wrap(path, counted))];
+      }),
     );
   }
 }

@@ -2,6 +2,7 @@
 // collections. The pools are cleared when memory is short.
 
 import { allocUninitialized } from "./alloc.ts";
+import { endLoan } from "./loans.ts";
 
 /** Eight buffers are enough for a database commit of 10,000 records. */
 const DEFAULT_MAX_BUFFERS = 8;
@@ -58,6 +59,7 @@ export class BufferPool {
 
   /** Returns a buffer to the pool. The caller must not use it afterwards. */
   release(buffer: Uint8Array): void {
+    endLoan(buffer);
     const shouldPool =
       buffer.length <= MAX_POOLED_BUFFER_BYTES && this.#buffers.length < this.#maxBuffers;
     if (shouldPool) this.#buffers.push(buffer);

@@ -9,3 +9,8 @@ export function copyBytes(source: Uint8Array, target: Uint8Array, at: number): v
   if (source.length < MIN_NATIVE_COPY_BYTES) target.set(source, at);
   else Buffer.prototype.fill.call(target, source, at, at + source.length);
 }
+
+/** Returns a copy of `bytes[start, end)`. Use it instead of `slice`, which in a Buffer is a view. */
+export function copyOf(bytes: Uint8Array, start = 0, end: number = bytes.length): Uint8Array {
+  return new Uint8Array(bytes.subarray(start, end));
+}

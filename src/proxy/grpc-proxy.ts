@@ -13,6 +13,7 @@ import { failWith, MAX_IN_PLACE_BYTES, sendBytes } from "../api/common/send.ts";
 import { counters, gauges, type Metric, renderMetrics } from "../api/http/exposition.ts";
 import { json, notFound, plainText } from "../api/http/health-checks.ts";
 import { ObservedStreamCall } from "../api/observed-calls.ts";
+import { copyOf } from "../base/copy-bytes.ts";
 import { KeyedMap } from "../base/keyed-map.ts";
 import type { Logger } from "../base/log.ts";
 import { fetchText } from "../cli/fetch-text.ts";
@@ -117,7 +118,7 @@ const NO_UP_TO_DATE_MEMBER = new RpcError(
 const identity = (bytes: Uint8Array): Uint8Array => bytes;
 /** Copies a response that is a view into the connection's read buffer. */
 const copy = (bytes: Uint8Array): Uint8Array =>
-  bytes.length === bytes.buffer.byteLength ? bytes : bytes.slice();
+  bytes.length === bytes.buffer.byteLength ? bytes : copyOf(bytes);
 
 /** Sends a large response in chunks, without a copy. Calls `done` once it is no longer needed. */
 function sendResponse(call: UnaryCall, response: Uint8Array, done: () => void): void {
@@ -251,7 +252,7 @@ export class GrpcProxy {
 
   #unary(path: string): Method {
     return unary((call, bytes, start, end) => {
-      const request = bytes.slice(start, end);
+      const request = copyOf(bytes, start, end);
       this.#logMessage(path, call, "request", request);
       const inFlight = { call, controller: new AbortController() };
       this.#inFlight.add(inFlight);
@@ -330,12 +331,12 @@ export class GrpcProxy {
     const observed = new ObservedStreamCall(
       call,
       /* onEnded */ () => {},
-      (bytes, start, end) => this.#logMessage(path, call, "response", bytes.slice(start, end)),
+      (bytes, start, end) => this.#logMessage(path, call, "response", copyOf(bytes, start, end)),
     );
     const handler = this.#stream(path, observed);
     return {
       onMessage: (bytes, start, end) => {
-        this.#logMessage(path, call, "request", bytes.slice(start, end));
+        this.#logMessage(path, call, "request", copyOf(bytes, start, end));
         handler.onMessage(bytes, start, end);
       },
       onEnd: () => handler.onEnd(),
@@ -386,7 +387,7 @@ export class GrpcProxy {
     };
     return {
       onMessage: (bytes, start, end) => {
-        const message = translate.request(bytes.slice(start, end));
+        const message = translate.request(copyOf(bytes, start, end));
         withUpstream((upstream) => upstream.send(message));
       },
       onEnd: () => withUpstream((upstream) => upstream.end()),

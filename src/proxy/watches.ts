@@ -13,6 +13,7 @@
 // No event is stored. A new watcher gets its start revision from a member, never from the proxy.
 // If a member fails, the client library's `Watcher` resumes on another member.
 
+import { copyOf } from "../base/copy-bytes.ts";
 import { KeyedMap } from "../base/keyed-map.ts";
 import { latin1 } from "../base/latin1.ts";
 import { Counter, Gauge } from "../base/metrics.ts";
@@ -375,7 +376,7 @@ class ClientStream implements StreamHandler {
 
   onMessage(bytes: Uint8Array, start: number, end: number): void {
     // Copy, because the parsed request keeps views into the connection's buffer.
-    const request = parseWatchRequest(this.#translateRequest(bytes.slice(start, end)));
+    const request = parseWatchRequest(this.#translateRequest(copyOf(bytes, start, end)));
     if (++this.#queuedRequests > MAX_QUEUED_REQUESTS) this.fail(Errors.RequestTooManyRequests);
     const sizeBytes = end - start + REQUEST_OVERHEAD_BYTES;
     this.call.charge?.(sizeBytes);

@@ -20,9 +20,10 @@ const LOG_TAIL_CHARACTERS = 3000;
 /** Short, because benchmarks measure the startup time. */
 const POLL_MS = 10;
 
-/** An environment with only PATH, so that ETCD_* variables cannot affect the child. */
+/** An environment with little besides PATH, so that ETCD_* variables cannot affect the child. */
 export const BARE_ENVIRONMENT: Readonly<Record<string, string | undefined>> = {
   PATH: process.env["PATH"],
+  QUORATE_TEST_OVERWRITE: process.env["QUORATE_TEST_OVERWRITE"],
 };
 
 interface MemberIdentity {

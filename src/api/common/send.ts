@@ -1,5 +1,6 @@
 // Helpers for sending responses outside the hot path.
 
+import { copyOf } from "../../base/copy-bytes.ts";
 import { toInternalError } from "../../server/replication/internal-error.ts";
 import type { Waiter } from "../../server/replication/proposals.ts";
 import type { ReadBarrier } from "../../server/replication/reads.ts";
@@ -139,7 +140,7 @@ export function unaryRpc<Path extends keyof MethodTypes>(
   const { request, response } = METHODS.get(path)!;
   const method = unary((call, bytes, start, end) => {
     // Copy the input, because decoded bytes are views and the transport reuses its buffer.
-    const message = decodeMessage(request, new Uint8Array(bytes.subarray(start, end)));
+    const message = decodeMessage(request, copyOf(bytes, start, end));
     handle(call, message as RequestOf<Path>, (init) =>
       sendBytes(call, encodeMessage(response, init)),
     );

@@ -4,6 +4,7 @@
 // encode responses directly into the output buffer. A request that has to wait allocates one small
 // waiter object. The other methods use the generated codecs.
 
+import { copyOf } from "../../base/copy-bytes.ts";
 import type { Waiter } from "../../server/replication/proposals.ts";
 import type { ReadWaiter } from "../../server/replication/reads.ts";
 import { putCostForLengths } from "../../state/accounting/quota.ts";
@@ -103,7 +104,7 @@ export class KvService {
       // `isReady` is true on an up-to-date sole voter, which needs no ReadIndex round.
       this.#serveRange(call, bytes, start, end, view);
     } else {
-      const copy = bytes.slice(start, end);
+      const copy = copyOf(bytes, start, end);
       this.#member.reads.wait(new RangeWaiter(this, call, copy));
     }
   };
@@ -140,7 +141,7 @@ export class KvService {
   /** Reads at a later revision, if the range is the same there. Otherwise the read fails. */
   #readIfQuiet(call: UnaryCall, bytes: Uint8Array, start: number, end: number): void {
     const member = this.#member;
-    const request = new Uint8Array(bytes.subarray(start, end));
+    const request = copyOf(bytes, start, end);
     const view = new RangeView();
     viewRange(request, 0, request.length, view);
     const check = findQuietThrough(member.mvcc, keyRangeOf(request, view), view.revision + 1);
@@ -164,10 +165,7 @@ export class KvService {
     if (view.rangeEndStart !== view.rangeEndEnd || !mvcc.records.tryNonBlocking(readKey)) {
       if (!mvcc.pins.isDraining) new RangeResponder(member, call).start(bytes, view);
       else
-        member.reads.postpone(
-          new RangeWaiter(this, call, new Uint8Array(bytes.subarray(start, end))),
-          end - start,
-        );
+        member.reads.postpone(new RangeWaiter(this, call, copyOf(bytes, start, end)), end - start);
       return;
     }
     if (error !== null) call.fail(error);

@@ -2,7 +2,7 @@
 // KeyValues, and the last also carries the header, `more` and `count`. Merging them yields the
 // Range response. Backpressure from the client limits how far the member reads ahead.
 
-import { copyBytes } from "../../base/copy-bytes.ts";
+import { copyBytes, copyOf } from "../../base/copy-bytes.ts";
 import { GeneratorJob } from "../../base/job.ts";
 import type { Timer } from "../../io/io.ts";
 import { toInternalError } from "../../server/replication/internal-error.ts";
@@ -77,7 +77,7 @@ export function rangeStreamMethod(member: KvBackend): Method {
   return {
     kind: "server-stream",
     handle: (call, bytes, start, end) => {
-      const request = bytes.slice(start, end);
+      const request = copyOf(bytes, start, end);
       const view = new RangeView();
       viewRange(request, 0, request.length, view);
       const error = checkRangeView(view) ?? checkSupported(view);

@@ -7,6 +7,7 @@
 //   cancel   → canceled. Unknown IDs are ignored.
 //   progress → the revision up to which all of the stream's watchers are synced (ID -1)
 
+import { copyOf } from "../../base/copy-bytes.ts";
 import { Fifo } from "../../base/fifo.ts";
 import { KeyedSet } from "../../base/keyed-map.ts";
 import { latin1 } from "../../base/latin1.ts";
@@ -168,7 +169,7 @@ class WatchCall implements StreamHandler, AuthorizedCall {
     if (this.#queued === undefined) this.#handle(parseWatchRequest(bytes, start, end));
     else if (this.#queued.length === MAX_QUEUED_REQUESTS) this.fail(Errors.RequestTooManyRequests);
     else {
-      const request = parseWatchRequest(bytes.slice(start, end));
+      const request = parseWatchRequest(copyOf(bytes, start, end));
       const sizeBytes = end - start + QUEUED_REQUEST_OVERHEAD_BYTES;
       this.#queued.push({ request, sizeBytes, catchUpCount: this.#catchUpCount });
       this.#charge(sizeBytes);

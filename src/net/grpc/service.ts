@@ -5,6 +5,7 @@
 // parsing a header is cached in its `parsed` property.
 
 import { KeyedSet } from "../../base/keyed-map.ts";
+import { withRequestLoans } from "../../wire/request-loans.ts";
 import type { MethodTable } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { HeaderKind } from "../http2/header-kind.ts";
@@ -40,7 +41,7 @@ export class GrpcService {
     this.#routeByPath = context.metrics.indexByPath;
     for (const [path, method] of methods) {
       this.#services.add(path.slice(1, path.lastIndexOf("/")));
-      this.#routes.push(new Route(this.#routes.length, method));
+      this.#routes.push(new Route(this.#routes.length, withRequestLoans(method)));
     }
     this.#context = context;
   }

@@ -4,6 +4,7 @@
 // socket have capacity.
 
 import { assert } from "../../base/assert.ts";
+import { copyOf } from "../../base/copy-bytes.ts";
 import type { ResponseSource } from "../../wire/rpc.ts";
 import type { FrameWriter } from "./frame-writer.ts";
 import { DEFAULT_MAX_FRAME_BYTES, ErrorCode } from "./frames.ts";
@@ -112,7 +113,7 @@ export class ChunkSender implements ResponseFeeder {
     );
     const sent = frames.writeLargeData(stream, chunk);
     if (remainingBytes === 0) this.end(stream);
-    if (sent < chunk.length) this.#queue.add(stream, chunk.slice(sent));
+    if (sent < chunk.length) this.#queue.add(stream, copyOf(chunk, sent));
     else if (remainingBytes > 0) this.#queue.markReady(stream);
     else this.#onComplete(stream);
     frames.flush();

@@ -3,6 +3,7 @@
 // copied into a buffer of exactly its size, because repeated concatenation would take quadratic
 // time.
 
+import { copyOf } from "../../base/copy-bytes.ts";
 import {
   ConnectionError,
   DEFAULT_MAX_FRAME_BYTES,
@@ -178,7 +179,7 @@ export class HeaderBlock {
     if (this.#bytes > this.#maxBytes) {
       throw new ConnectionError(ErrorCode.EnhanceYourCalm, "header block too large");
     }
-    // Copy, because a view (which is what Buffer#slice returns) would pin the whole socket read.
-    this.#fragments.push(new Uint8Array(bytes.subarray(start, end)));
+    // Copy, because a view would pin the whole socket read.
+    this.#fragments.push(copyOf(bytes, start, end));
   }
 }

@@ -9,6 +9,7 @@
 // (the arena), so one watcher group's events are usually contiguous.
 
 import { BufferPool } from "../../base/buffer-pool.ts";
+import { endLoan } from "../../base/loans.ts";
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
 import {
   copyRange,
@@ -110,6 +111,7 @@ export class EventBatch {
     this.count = 0;
     this.sizeBytes = 0;
     this.incompleteRevision = 0;
+    endLoan(this.arena, this.#arenaUsedBytes);
     this.#arenaUsedBytes = 0;
     if (this.arena !== this.#defaultArena) largerArenas.release(this.arena);
     this.arena = this.#defaultArena;

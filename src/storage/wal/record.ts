@@ -15,6 +15,7 @@
 
 import { BufferPool } from "../../base/buffer-pool.ts";
 import { crc32c } from "../../base/crc32c.ts";
+import { endLoan } from "../../base/loans.ts";
 import type { HardState } from "../../wire/generated/messages/raft.ts";
 import {
   type SnapshotInit,
@@ -82,6 +83,7 @@ export class RecordEncoder {
   }
 
   reset(): void {
+    endLoan(this.#bytes, this.#length);
     this.#length = 0;
     if (this.#bytes !== this.#defaultBuffer) bufferPool.release(this.#bytes);
     this.#bytes = this.#defaultBuffer;

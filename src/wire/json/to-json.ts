@@ -9,6 +9,7 @@
 // Go's protojson puts a space after commas in some builds of etcd but not in others. In unary
 // responses we print the space, like the builds that the compatibility tests run against.
 
+import { copyOf } from "../../base/copy-bytes.ts";
 import { goJson } from "../../base/go-strings.ts";
 import {
   type FieldDescriptor,
@@ -230,7 +231,7 @@ export class JsonMessagePrinter {
     this.#restBytes += chunk.length;
     if (this.#restBytes < this.#neededBytes) {
       // Copy, because the caller may reuse the chunk's memory.
-      this.#rest.push(chunk.slice());
+      this.#rest.push(copyOf(chunk));
       return "";
     }
     this.#rest.push(chunk);
@@ -240,7 +241,7 @@ export class JsonMessagePrinter {
     this.#neededBytes = 0;
     while (this.#frames.length > 0 && this.#neededBytes === 0) this.#step(r);
     this.#offset += r.at;
-    this.#rest = [bytes.slice(r.at)];
+    this.#rest = [copyOf(bytes, r.at)];
     this.#restBytes = bytes.length - r.at;
     const text = this.#text;
     this.#text = "";
