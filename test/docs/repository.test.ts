@@ -40,8 +40,10 @@ test("files and symbols in the documentation exist", () => {
     paths: pathsAndFolders,
     words: new Set([...sources, ...configs].flatMap(({ text }) => text.match(/\w+/g) ?? [])),
   };
-  // The Bitnami guide names the values of another project's chart.
-  const pages = markdown.filter(({ path }) => !/^(bench\/|docs\/guides\/bitnami)/.test(path));
+  // The last section of the Helm guide names the values of another project's chart.
+  const pages = markdown
+    .filter(({ path }) => !path.startsWith("bench/"))
+    .map(({ path, text }) => ({ path, text: text.split("\n## Move from Bitnami's chart\n")[0]! }));
   assert.notEqual(pages.length, 0);
   assertNone(pages.flatMap((page) => checkPage(page, tree)));
 });

@@ -80,12 +80,13 @@ assert.match(
 );
 await assertCleanedUp(complete);
 
-// The README quotes the demo's status. A busy host can add problems, and change the first line.
-const [, quoted] = /\$ bin\/etcdctl status\n.*\n([^`]*)```/.exec(readTextFile("README.md").text)!;
+// The guide quotes the demo's status. A busy host can add problems, and change the first line.
+const guide = readTextFile("docs/guides/monitoring.md").text;
+const [, quoted] = /\$ bin\/etcdctl status\n.*\n([^`]*)```/.exec(guide)!;
 const stableLines = quoted!.split("\n").filter((line) => /^[A-Z]{4}|^ +Runbook:/.test(line));
 assert.notEqual(stableLines.length, 0);
 for (const line of stableLines) {
-  assert.ok(masked(complete.output).includes(masked(line)), `the README is out of date: ${line}`);
+  assert.ok(masked(complete.output).includes(masked(line)), `the guide is out of date: ${line}`);
 }
 
 const interrupted = startDemo();

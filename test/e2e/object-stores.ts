@@ -1,7 +1,7 @@
 // Backups to two independent S3 servers, SeaweedFS and MinIO, over TLS with a private CA.
 //
 // For each server, the first part checks the features that servers implement differently. The
-// second runs the commands of docs/guides/s3.md on three hosts: it sets up encrypted backups,
+// second runs the commands of docs/guides/backup.md on three hosts: it sets up encrypted backups,
 // destroys the cluster, and restores it to a chosen time.
 //
 //   npm run test:e2e -- object-stores [SeaweedFS|MinIO]
@@ -121,13 +121,13 @@ async function followGuide(s3: S3Server, hosts: Hosts): Promise<void> {
   await Promise.all(HOST_NAMES.map((host) => hosts.startAlone(host)));
   await hosts.runGuide("cluster");
   for (const host of HOST_NAMES) hosts.write(host, "etc/etcd/s3-ca.crt", ca.cert);
-  const output = await hosts.runGuideSection("s3", "Set up", {
+  const output = await hosts.runGuideSection("backup", "Set up S3", {
     "https://s3.example.com": s3.endpoint,
     ACCESS_KEY_FROM_PROVIDER: s3.env["AWS_ACCESS_KEY_ID"]!,
     SECRET_KEY_FROM_PROVIDER: s3.env["AWS_SECRET_ACCESS_KEY"]!,
   });
   assert.equal(output.match(/found no backups at this location/g)?.length, 3, output);
-  assert.match(await hosts.runGuideSection("s3", "Verify", {}), /: OK$/m);
+  assert.match(await hosts.runGuideSection("backup", "Verify from another host", {}), /: OK$/m);
   await hosts.run("n1", "etcdctl put state good");
   // The times in the archive are those at which each member applied a change.
   await sleep(1000);
@@ -139,7 +139,11 @@ async function followGuide(s3: S3Server, hosts: Hosts): Promise<void> {
   for (const host of HOST_NAMES)
     await hosts.run(host, "systemctl kill etcd; rm -r /var/lib/etcd/*");
 
-  console.log(await hosts.runGuideSection("s3", "Restore", { "2026-01-31T12:51:00Z": chosenTime }));
+  console.log(
+    await hosts.runGuideSection("backup", "Restore from S3", {
+      "2026-01-31T12:51:00Z": chosenTime,
+    }),
+  );
   await hosts.runRunbook("restore");
   assert.equal(await hosts.run("n1", "etcdctl get state --print-value-only"), "good\n");
 }

@@ -232,8 +232,8 @@ export async function moveFromBitnami(node: KubernetesNode): Promise<void> {
   const etcdctl = `etcdctl --endpoints ${await serviceAddress(node)}`;
   await node.until(`${etcdctl} put /shop/old value`);
   const members = await node.run(`${etcdctl} member list`);
-  const { etcd } = parse(guideCode("bitnami", "Reuse the volumes", "yaml"));
+  const { etcd } = parse(guideCode("kubernetes", "Reuse the volumes", "yaml"));
   await writeParent(node, [], { ...VALUES, ...etcd });
-  assert.ok((await node.run(guideCode("bitnami", "Reuse the volumes"))).endsWith(members));
+  assert.ok((await node.run(guideCode("kubernetes", "Reuse the volumes"))).endsWith(members));
   await assertKeysExist(node, ["/shop/old"]);
 }

@@ -53,7 +53,9 @@ test("the backup guide's commands succeed", async (t) => {
   const hosts = hostsFor(t);
   await hosts.startCluster({ ETCD_BACKUP_INTERVAL: "1s" });
   await hosts.run("n1", "etcdctl put saved 1");
-  await hosts.runGuide("backup");
+  for (const heading of ["Automatic backups", "Manual backups", "Off-site copies"]) {
+    await hosts.runGuideSection("backup", heading);
+  }
 });
 
 test("the upgrade guide's commands upgrade each host", async (t) => {
@@ -62,8 +64,8 @@ test("the upgrade guide's commands upgrade each host", async (t) => {
   // The directory also holds the package for another architecture and Debian's own.
   const packages = "etcd-server_3.7+quorate1_{amd64,arm64}.deb etcd-server_3.4_amd64.deb";
   for (const host of HOST_NAMES) await hosts.run(host, `touch ${packages}`);
-  await hosts.runGuideSection("upgrade", "Before you start");
-  const output = await hosts.runGuideSection("upgrade", "With a package");
+  await hosts.runGuideSection("changes", "Before you start");
+  const output = await hosts.runGuideSection("changes", "With a package");
   assert.equal(output.match(/installed \S+quorate1_amd64.deb\n/g)?.length, 3);
   assert.equal(output.match(/^UPGRADED$/gm)?.length, 3);
 
@@ -81,8 +83,8 @@ test("the upgrade guide's commands upgrade each host", async (t) => {
     chmod +x quorate-1/{etcdctl,etcdutl}
     tar cf quorate-1-linux-amd64.tar.xz quorate-1`,
   );
-  await assert.rejects(hosts.runGuideSection("upgrade", "With a package"));
-  assert.match(await hosts.runGuideSection("upgrade", "With a tarball"), /^UPGRADED$/m);
+  await assert.rejects(hosts.runGuideSection("changes", "With a package"));
+  assert.match(await hosts.runGuideSection("changes", "With a tarball"), /^UPGRADED$/m);
   assert.match(await hosts.run("n3", "cat /usr/local/bin/etcd"), /# new/);
 });
 
