@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
 import { txn } from "../../../test/model/arbitraries.ts";
+import { Job } from "../../base/job.ts";
 import { txnCostBytes } from "../../state/accounting/quota.ts";
 import type { SortOrder } from "../../wire/generated/messages/rpc-kv.ts";
 import {
@@ -13,15 +14,15 @@ import {
   type TxnRequestInit,
 } from "../../wire/generated/messages/rpc-txn.ts";
 import { ProtoError } from "../../wire/protobuf/reader.ts";
-import { fastPathTxnCost, TxnCheck } from "./txn-method.ts";
+import { TxnCheck } from "./txn-check.ts";
+import { fastPathTxnCost } from "./txn-method.ts";
 
 /** Returns the cost via decoding, -1 for an invalid or read-only request, or "unreadable". */
 function decodedCost(bytes: Uint8Array, maxOps: number): number | "unreadable" {
   try {
-    const request = decodeTxnRequest(bytes, 0, bytes.length);
-    const check = new TxnCheck(request, maxOps);
+    const encoded = encodeTxnRequest(decodeTxnRequest(bytes, 0, bytes.length));
+    const check = Job.runSync(TxnCheck.run(encoded, 0, encoded.length, maxOps));
     if (check.error !== null || check.isReadOnly) return -1;
-    const encoded = encodeTxnRequest(request);
     return txnCostBytes(encoded, 0, encoded.length);
   } catch (error) {
     assert.ok(error instanceof ProtoError);

@@ -3,7 +3,7 @@
 
 import { Errors } from "../../wire/errors.ts";
 import { SortOrder, SortTarget } from "../../wire/generated/messages/rpc-kv.ts";
-import type { RangeView } from "../../wire/kv-requests.ts";
+import type { PutView, RangeView } from "../../wire/kv-requests.ts";
 import type { RpcError } from "../../wire/status.ts";
 
 /**
@@ -25,17 +25,22 @@ export function checkPut(put: PutFields): RpcError | null {
   return null;
 }
 
-/** Validates a Range request through a view of its encoded bytes. */
-export function checkRangeView(view: RangeView): RpcError | null {
-  return checkRange(view.keyEnd - view.keyStart, view.sortOrder, view.sortTarget);
+export function checkPutView(view: PutView): RpcError | null {
+  const { keyStart, keyEnd, valueStart, valueEnd, lease, ignoreValue, ignoreLease } = view;
+  const keyLength = keyEnd - keyStart;
+  return checkPut({
+    keyLength,
+    valueLength: valueEnd - valueStart,
+    lease,
+    ignoreValue,
+    ignoreLease,
+  });
 }
 
-export function checkRange(
-  keyLength: number,
-  sortOrder: number,
-  sortTarget: number,
-): RpcError | null {
-  if (keyLength === 0) return Errors.EmptyKey;
+/** Validates a Range request through a view of its encoded bytes. */
+export function checkRangeView(view: RangeView): RpcError | null {
+  const { keyStart, keyEnd, sortOrder, sortTarget } = view;
+  if (keyStart === keyEnd) return Errors.EmptyKey;
   const isKnownOrder = sortOrder >= SortOrder.NONE && sortOrder <= SortOrder.DESCEND;
   const isKnownTarget = sortTarget >= SortTarget.KEY && sortTarget <= SortTarget.VALUE;
   return isKnownOrder && isKnownTarget ? null : Errors.InvalidSortOption;

@@ -10,7 +10,7 @@
 
 import { assert } from "../../base/assert.ts";
 import { RangeView } from "../../wire/kv-requests.ts";
-import { concatBytes, sizeDelimited, writeUint32 } from "../../wire/protobuf/writer.ts";
+import { copyRange, sizeDelimited, writeUint32 } from "../../wire/protobuf/writer.ts";
 import { sizeOfFound } from "../mvcc/found-record.ts";
 import type { Mvcc } from "../mvcc/mvcc.ts";
 import { passesFilters, type ReadView } from "./range-cursor.ts";
@@ -49,9 +49,9 @@ export class DeferredRead implements ResponseBody {
   #range: SizedRange | undefined;
   isMeasured = false;
 
-  /** Returns the read of a RangeRequest. `view` has offsets into `bytes`. */
+  /** Returns the read of a RangeRequest. `view` has offsets into `bytes`, and is kept. */
   static ofRange(mvcc: Mvcc, bytes: Uint8Array, view: RangeView, at: ReadOptions): DeferredRead {
-    return new DeferredRead(mvcc, bytes, view, { ...view }, at);
+    return new DeferredRead(mvcc, bytes, view, view, at);
   }
 
   /** Returns the read of the values that a put or a delete replaces. */
@@ -63,12 +63,11 @@ export class DeferredRead implements ResponseBody {
     this.#mvcc = mvcc;
     this.#tag = at.tag;
     // Copy the keys, because the request may be a thousand times larger.
-    const key = bytes.subarray(keys.keyStart, keys.keyEnd);
-    const rangeEnd = bytes.subarray(keys.rangeEndStart ?? 0, keys.rangeEndEnd ?? 0);
-    this.#keys = concatBytes([key, rangeEnd]);
+    const { keyStart, keyEnd, rangeEndStart = 0, rangeEndEnd = 0 } = keys;
+    this.#keys = new Uint8Array(keyEnd - keyStart + rangeEndEnd - rangeEndStart);
     view.keyStart = 0;
-    view.keyEnd = view.rangeEndStart = key.length;
-    view.rangeEndEnd = this.#keys.length;
+    view.keyEnd = view.rangeEndStart = copyRange(this.#keys, 0, bytes, keyStart, keyEnd);
+    view.rangeEndEnd = copyRange(this.#keys, view.keyEnd, bytes, rangeEndStart, rangeEndEnd);
     view.revision = at.revision;
     view.endSub = at.endSub;
     this.view = view;

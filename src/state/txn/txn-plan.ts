@@ -186,6 +186,17 @@ export function compareHasKey(bytes: Uint8Array, start: number, end: number): bo
   return scratchCompare.keyStart < scratchCompare.keyEnd;
 }
 
+let sharedSlots = new Uint32Array(0);
+
+/**
+ * Returns space for at least `count` slots, which is valid during one step. Allocating it for each
+ * operation would cost more than an operation on a few keys does.
+ */
+export function scratchSlots(count: number): Uint32Array {
+  if (sharedSlots.length < count) sharedSlots = new Uint32Array(count);
+  return sharedSlots;
+}
+
 /** Evaluates a compare incrementally. The compare must hold for every key in its range. */
 class CompareJob implements Job {
   /** The result, once `step` has returned true. */
@@ -195,7 +206,6 @@ class CompareJob implements Job {
   readonly #compare = new CompareView();
   readonly #revision: number;
   readonly #to: string | undefined;
-  readonly #slots: Uint32Array;
   #from: string;
   #isRangeEmpty = true;
 
@@ -209,17 +219,16 @@ class CompareJob implements Job {
     const { rangeEndStart, rangeEndEnd } = compare;
     const isOneKey = rangeEndStart === rangeEndEnd;
     this.#to = isOneKey ? `${this.#from}\0` : decodeRangeEnd(bytes, rangeEndStart, rangeEndEnd);
-    this.#slots = new Uint32Array(mvcc.keysPerStep);
   }
 
   step(): boolean {
-    const { index, records } = this.#mvcc;
-    const slots = this.#slots;
-    const count = index.collect(this.#from, this.#to, slots, slots.length);
+    const { index, records, keysPerStep } = this.#mvcc;
+    const slots = scratchSlots(keysPerStep);
+    const count = index.collect(this.#from, this.#to, slots, keysPerStep);
     let at = 0;
     // A cache miss aborts the callback. The next step then resumes at the key in `slots[at]`.
     records.tryNonBlocking(() => {
-      for (let remaining = slots.length; at < count && remaining > 0 && this.holds; at++) {
+      for (let remaining = keysPerStep; at < count && remaining > 0 && this.holds; at++) {
         if (!index.history.find(slots[at]!, this.#revision)) continue;
         this.#isRangeEmpty = false;
         this.holds = holdsForKey(this.#mvcc, slots[at]!, this.#compare, this.#bytes);
@@ -232,7 +241,7 @@ class CompareJob implements Job {
       this.#from = index.keyOf(slots[at]!);
       return false;
     }
-    if (count === slots.length) {
+    if (count === keysPerStep) {
       this.#from = `${index.keyOf(slots[count - 1]!)}\0`;
       return false;
     }

@@ -222,7 +222,7 @@ export class Reader {
   }
 
   incrementDepth(): void {
-    if (++this.depth > MAX_DEPTH) throw new ProtoError(TOO_DEEP_MESSAGE);
+    checkDepth(++this.depth);
   }
 
   leave(outer: number): void {
@@ -278,6 +278,11 @@ export class Reader {
     if (count > this.end - this.at) throw malformed();
     this.at += count;
   }
+}
+
+/** @throws ProtoError if a message inside `depth` others is nested too deeply */
+export function checkDepth(depth: number): void {
+  if (depth > MAX_DEPTH) throw new ProtoError(TOO_DEEP_MESSAGE);
 }
 
 export function decodeUtf8(bytes: Uint8Array, start: number, end: number): string {

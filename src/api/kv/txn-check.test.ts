@@ -2,6 +2,8 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
 import { assertUntilCovered } from "../../../test/support/property.ts";
+import { GeneratorJob, Job } from "../../base/job.ts";
+import { txnCostBytes } from "../../state/accounting/quota.ts";
 import { Errors } from "../../wire/errors.ts";
 import type { DeleteRangeRequest } from "../../wire/generated/messages/rpc-kv.ts";
 import {
@@ -11,7 +13,7 @@ import {
   type RequestOpInit,
   type TxnRequest,
 } from "../../wire/generated/messages/rpc-txn.ts";
-import { MAX_TOTAL_TXN_OPS, TxnCheck } from "./txn-method.ts";
+import { MAX_TOTAL_TXN_OPS, TxnCheck } from "./txn-check.ts";
 
 const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
 const put = (key: string): RequestOpInit => ({
@@ -24,8 +26,12 @@ const nested = (success: RequestOpInit[], failure: RequestOpInit[] = []): Reques
   requestTxn: { success, failure },
 });
 
+function run(request: Uint8Array, maxOps: number): TxnCheck {
+  return Job.runSync(TxnCheck.run(request, 0, request.length, maxOps));
+}
+
 function check(success: RequestOpInit[], failure: RequestOpInit[] = [], maxOps = 128): unknown {
-  return new TxnCheck(decodeTxnRequest(encodeTxnRequest({ success, failure })), maxOps).error;
+  return run(encodeTxnRequest({ success, failure }), maxOps).error;
 }
 
 test("a branch may put a key only once, but its deletes may overlap", () => {
@@ -164,11 +170,62 @@ test("random transactions get the same result as the reference implementation", 
       const expected =
         Reference.error(request, max) ?? (isConflictFree ? null : Errors.DuplicateKey);
       seen.set(expected, (seen.get(expected) ?? 0) + 1);
-      assert.equal(new TxnCheck(request, max).error, expected);
+      const canonical = encodeTxnRequest(request);
+      // The branches in the opposite order are another encoding of the same request.
+      const swapped = Buffer.concat([encodeTxnRequest({ failure }), encodeTxnRequest({ success })]);
+      for (const encoded of [canonical, swapped]) {
+        const { error, body, costBytes } = run(encoded, max);
+        assert.equal(error, expected);
+        if (error !== null) continue;
+        assert.deepEqual([...body], [...canonical]);
+        assert.equal(costBytes, txnCostBytes(canonical, 0, canonical.length));
+      }
     },
   );
   assertUntilCovered(property, {
     numRuns: 1500,
     isCovered: () => seen.size === 5 && Math.min(...seen.values()) > 20,
   });
+});
+
+test("any encoding has the result of its canonical form, or is malformed", () => {
+  const seen = new Set<string>();
+  const edit = fc.record({ at: fc.nat(), byte: fc.constantFrom(0, 2, 10, 18, 26, 34, 42, 128) });
+  const property = fc.property(ops, fc.array(edit, { maxLength: 2 }), (success, edits) => {
+    const compare = [{ key: bytes("a"), version: 1 }];
+    const encoded = encodeTxnRequest({ compare, success: [...success, put("x")] });
+    for (const { at, byte } of edits) encoded[at % encoded.length] = byte;
+    let canonical: Uint8Array;
+    try {
+      canonical = encodeTxnRequest(decodeTxnRequest(encoded));
+    } catch {
+      seen.add("malformed");
+      assert.throws(() => run(encoded, 128), { name: "ProtoError" });
+      return;
+    }
+    const { error, body } = run(encoded, 128);
+    assert.equal(error, run(canonical, 128).error);
+    if (error !== null) return;
+    assert.deepEqual([...body], [...canonical]);
+    seen.add(Buffer.compare(encoded, canonical) === 0 ? "canonical" : "converted");
+  });
+  assertUntilCovered(property, { numRuns: 3000, isCovered: () => seen.size === 3 });
+});
+
+test("two nested transactions in one operation are merged before they are checked", () => {
+  const half = encodeTxnRequest({ success: [nested([put("a")])] }).subarray(2);
+  const request = Uint8Array.of(0x12, 2 * half.length, ...half, ...half);
+  assert.equal(run(request, 128).error, Errors.DuplicateKey);
+});
+
+test("a large transaction is checked in many steps", () => {
+  const success = Array.from({ length: 50 }, (_, group) =>
+    nested(Array.from({ length: 70 }, (_, at) => put(`${group} ${at}`))),
+  );
+  const request = encodeTxnRequest({ success: [nested(success)] });
+  const job = new GeneratorJob(TxnCheck.run(request, 0, request.length, 128));
+  let steps = 1;
+  while (!job.step()) steps++;
+  assert.ok(steps > 10, `${steps} steps`);
+  assert.equal(Buffer.compare(job.result.body, request), 0);
 });
