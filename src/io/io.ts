@@ -80,6 +80,11 @@ export interface Disk {
   freeBytes(path: string, usesRootReserve?: boolean): number;
   /** Like `freeBytes`, for the number of files that can be created. Infinity without a limit. */
   freeInodes(path: string): number;
+  /**
+   * Identifies the pool from which `directory` takes its free space, or returns undefined if that
+   * is unknown. Writes to one pool do not reduce the free space of another.
+   */
+  spacePool(directory: string): string | undefined;
   /** Returns the names in the directory, sorted. */
   list(directory: string): string[];
   /** Creates a directory and all missing parents, each with mode 0700. */

@@ -257,6 +257,10 @@ export class MemoryDisk implements Disk {
     return this.#entries.get(path) === "directory";
   }
 
+  spacePool(): undefined {
+    return undefined;
+  }
+
   freeInodes(): number {
     return Number.POSITIVE_INFINITY;
   }

@@ -19,6 +19,7 @@ import { isExclusive, isOpenElsewhere } from "./file-sharing.ts";
 import { BLOCK_BYTES, closeDescriptor, openIfLarge, truncateGradually } from "./gradual-free.ts";
 import type { Disk, Done, File, OpenOptions, WorkerSession } from "./io.ts";
 import { addressOf, type LibcFunction, lastErrno, lastError, platformFunction } from "./libc.ts";
+import { spacePoolOf } from "./space-pool.ts";
 import { stallMeter } from "./stall-meter.ts";
 
 const { O_RDONLY, O_RDWR, O_CREAT, O_EXCL, O_DSYNC } = fs.constants;
@@ -137,6 +138,10 @@ export class NodeDisk implements Disk {
     } catch {
       return Number.POSITIVE_INFINITY;
     }
+  }
+
+  spacePool(directory: string): string | undefined {
+    return spacePoolOf(directory);
   }
 
   list(directory: string): string[] {

@@ -124,6 +124,10 @@ export class TrackedDisk implements Disk {
     return this.#disk.freeBytes(path, usesRootReserve);
   }
 
+  spacePool(directory: string): string | undefined {
+    return this.#disk.spacePool(directory);
+  }
+
   list(directory: string): string[] {
     return this.#disk.list(directory);
   }

@@ -256,6 +256,7 @@ class LyingDisk implements Disk {
   exists = (path: string): boolean => this.#disk.exists(path);
   isDirectory = (path: string): boolean => this.#disk.isDirectory(path);
   freeBytes = (path: string): number => this.#disk.freeBytes(path);
+  spacePool = (): undefined => undefined;
   freeInodes = (path: string): number => this.#disk.freeInodes(path);
   list = (directory: string): string[] => this.#disk.list(directory);
   makeDirectory = (path: string): void => this.#disk.makeDirectory(path);

@@ -258,6 +258,10 @@ export class SimDisk implements Disk {
     return this.#find(path)?.kind === "directory";
   }
 
+  spacePool(): undefined {
+    return undefined;
+  }
+
   freeInodes(): number {
     return this.availableInodes;
   }

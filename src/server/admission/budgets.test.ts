@@ -8,6 +8,7 @@ import {
   diskBudgets,
   type HistoryBudgets,
   type HistoryMeasurements,
+  haveSeparateSpace,
   historyBudgets,
   maxDeletionsPerCommit,
   mustShrink,
@@ -17,7 +18,7 @@ const MIB = 2 ** 20;
 
 /** Sizes are in MiB. By default, the disk has just been filled, and the WAL is on it too. */
 function diskOf(given: Partial<DiskMeasurements>): DiskBudgets {
-  const { isRefillRefused = false, ...sizes } = given;
+  const { isRefillRefused = false, hasSeparateWal = false, ...sizes } = given;
   const all = {
     freeBytes: 0,
     walFreeBytes: sizes.freeBytes ?? 0,
@@ -31,7 +32,7 @@ function diskOf(given: Partial<DiskMeasurements>): DiskBudgets {
     ...sizes,
   };
   const scaled = Object.entries(all).map(([name, size]) => [name, size * MIB]);
-  return diskBudgets({ ...Object.fromEntries(scaled), isRefillRefused });
+  return diskBudgets({ ...Object.fromEntries(scaled), isRefillRefused, hasSeparateWal });
 }
 
 /** The size of the writes that fit, in MiB. */
@@ -51,13 +52,40 @@ const HEADROOM: [string, Partial<DiskMeasurements>, number][] = [
   ["free space without a reserve", { freeBytes: 364, reserveBytes: 0 }, 96],
   ["2 MiB left in the WAL", { walReserveBytes: 2 }, 1],
   ["1 MiB left in the WAL", { walReserveBytes: 1 }, 0],
-  ["a WAL on another disk", { walReserveBytes: 1, walFreeBytes: 1000 }, 4],
-  ["a WAL on a full disk", { freeBytes: 1000, walFreeBytes: 0, walReserveBytes: 3 }, 2],
+  ["a WAL on another disk", { hasSeparateWal: true, walReserveBytes: 1, walFreeBytes: 1000 }, 4],
+  ["a WAL on another disk with as much free space", { hasSeparateWal: true, freeBytes: 364 }, 186],
+  [
+    "a WAL on the same disk that reports more free space",
+    { freeBytes: 364, walFreeBytes: 9000 },
+    104,
+  ],
+  [
+    "a WAL on the same disk, at its quota",
+    { freeBytes: 1000, walFreeBytes: 0, walReserveBytes: 3 },
+    2,
+  ],
+  [
+    "a WAL on a disk that refuses to allocate",
+    { freeBytes: 300, walReserveBytes: 1, isRefillRefused: true },
+    0,
+  ],
+  [
+    "a WAL on a full disk",
+    { hasSeparateWal: true, freeBytes: 1000, walFreeBytes: 0, walReserveBytes: 3 },
+    2,
+  ],
 ];
 
 for (const [name, given, expected] of HEADROOM) {
   test(`headroom with ${name}`, () => assert.equal(diskOf(given).headroomBytes / MIB, expected));
 }
+
+test("the WAL's space is separate only if both pools are known and differ", () => {
+  assert.equal(haveSeparateSpace("8:0", "8:16"), true);
+  for (const [wal, database] of [["8:0", "8:0"], ["8:0", undefined], [undefined, "8:0"], []]) {
+    assert.equal(haveSeparateSpace(wal, database), false);
+  }
+});
 
 type Flag = "isTight" | "isReserveShort" | "isFull";
 /** The measurements with which a flag is set, and the nearest ones with which it is not. */
@@ -67,6 +95,7 @@ const FLAGS: [Flag, Partial<DiskMeasurements>, Partial<DiskMeasurements>][] = [
   ["isReserveShort", { reserveBytes: 5, freeBytes: 10 }, { reserveBytes: 5, freeBytes: 11 }],
   ["isFull", { historyBytes: 100, freePageBytes: 27 }, { historyBytes: 100, freePageBytes: 28 }],
   ["isFull", { freeBytes: 999, walFreeBytes: 127 }, { freeBytes: 999, walFreeBytes: 128 }],
+  ["isFull", { historyBytes: 999, hasSeparateWal: true }, { historyBytes: 999 }],
 ];
 
 for (const [flag, set, unset] of FLAGS) {

@@ -60,8 +60,10 @@ const COMMIT_MEMORY_RATIO = 1 / 8;
 export interface DiskMeasurements {
   /** The free space that the file system reports for the database. */
   readonly freeBytes: number;
-  /** The same for the WAL. A similar value means that both are on the same disk. */
+  /** The same for the WAL. It can differ even on one disk, because of a directory's quota. */
   readonly walFreeBytes: number;
+  /** See `haveSeparateSpace`. */
+  readonly hasSeparateWal: boolean;
   /** The space that is allocated after the database's last page. */
   readonly reserveBytes: number;
   /** True if the file system has refused to refill the reserve, whatever it reports as free. */
@@ -94,20 +96,29 @@ export interface DiskBudgets {
   readonly isFull: boolean;
 }
 
+/**
+ * Reports whether two results of `Disk.spacePool` prove that the WAL and the database do not compete
+ * for space. Assuming that they do only lowers the headroom, whereas the opposite error would promise
+ * the same bytes to both.
+ */
+export function haveSeparateSpace(walPool: string | undefined, pool: string | undefined): boolean {
+  return walPool !== undefined && pool !== undefined && walPool !== pool;
+}
+
 export function diskBudgets(measured: DiskMeasurements): DiskBudgets {
-  const hasSeparateWal =
-    Math.abs(measured.walFreeBytes - measured.freeBytes) > measured.segmentBytes;
-  const disk = measured.isRefillRefused ? { ...measured, freeBytes: 0 } : measured;
-  const { freeBytes, segmentBytes } = disk;
-  const reclaimableBytes = freeBytes + disk.freePageBytes + disk.historyBytes;
-  const walFreeBytes = hasSeparateWal ? disk.walFreeBytes : Infinity;
+  const { hasSeparateWal, isRefillRefused, segmentBytes } = measured;
+  const freeBytes = isRefillRefused ? 0 : measured.freeBytes;
+  const walFreeBytes = hasSeparateWal || !isRefillRefused ? measured.walFreeBytes : 0;
+  const disk = { ...measured, freeBytes, walFreeBytes };
+  const reclaimableBytes = disk.freePageBytes + disk.historyBytes;
+  const walLimitBytes = walFreeBytes + (hasSeparateWal ? 0 : reclaimableBytes);
   return {
     commitBytes: reserveLeftBytes(disk) + freeBytes,
-    headroomBytes: headroomBytes(disk, hasSeparateWal),
+    headroomBytes: headroomBytes(disk),
     ...historyLimits(disk),
     isTight: freeBytes < segmentBytes + disk.fileBytes,
     isReserveShort: disk.reserveBytes + freeBytes < MIN_RESERVE_BYTES,
-    isFull: Math.min(reclaimableBytes, walFreeBytes) < 2 * segmentBytes,
+    isFull: Math.min(freeBytes + reclaimableBytes, walLimitBytes) < 2 * segmentBytes,
   };
 }
 
@@ -126,15 +137,16 @@ function reserveForPutsBytes(disk: DiskMeasurements): number {
 }
 
 /** Returns the size of the writes that fit into both the database and the WAL. */
-function headroomBytes(disk: DiskMeasurements, hasSeparateWal: boolean): number {
-  const { freeBytes, segmentBytes } = disk;
+function headroomBytes(disk: DiskMeasurements): number {
+  const { freeBytes, walFreeBytes, hasSeparateWal, segmentBytes } = disk;
   // On a shared disk, the WAL gets a third of the free space and the pages get two thirds, each
   // after subtracting what the other may preallocate.
-  const thirdAfter = (preallocatedBytes: number): number =>
-    Math.max(0, freeBytes - preallocatedBytes) / (1 + PAGE_FACTOR);
+  const third = (bytes: number): number => Math.max(0, bytes) / (1 + PAGE_FACTOR);
   const refillBytes = Math.max(0, 2 * MIN_RESERVE_BYTES - disk.reserveBytes);
-  const freeForWalBytes = hasSeparateWal ? disk.walFreeBytes : thirdAfter(refillBytes);
-  const freeForPagesBytes = hasSeparateWal ? freeBytes : PAGE_FACTOR * thirdAfter(segmentBytes);
+  const freeForWalBytes = hasSeparateWal ? walFreeBytes : third(walFreeBytes - refillBytes);
+  const freeForPagesBytes = hasSeparateWal
+    ? freeBytes
+    : PAGE_FACTOR * third(freeBytes - segmentBytes);
   return Math.min(
     (reserveForPutsBytes(disk) + freeForPagesBytes) / PAGE_FACTOR,
     disk.walReserveBytes + freeForWalBytes - LOG_RESERVE_RATIO * segmentBytes,

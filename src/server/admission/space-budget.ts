@@ -24,6 +24,7 @@ import {
   type DiskBudgets,
   diskBudgets,
   type HistoryBudgets,
+  haveSeparateSpace,
   historyBudgets,
   maxDeletionsPerCommit,
   mustShrink,
@@ -78,7 +79,7 @@ interface SpaceBudgetDeps {
   readonly state: Pick<State, "compaction" | "mvcc" | "quota">;
   readonly backend: Backend;
   readonly wal: Pick<Wal, "reservedBytes">;
-  readonly disk: Pick<Disk, "freeBytes">;
+  readonly disk: Pick<Disk, "freeBytes" | "spacePool">;
   readonly dataDir: Pick<DataDir, "snapDirectory" | "walDirectory">;
   readonly memory: Pick<
     MemoryAdmission,
@@ -91,6 +92,7 @@ interface SpaceBudgetDeps {
 export class SpaceBudget {
   readonly #deps: SpaceBudgetDeps;
   readonly #segmentBytes: number;
+  readonly #hasSeparateWal: boolean;
   /** A shortage that auto-maintenance is about to end. The write waits for as long as it may. */
   readonly #temporary: Shortage;
   #disk = UNMEASURED;
@@ -104,6 +106,11 @@ export class SpaceBudget {
   constructor(deps: SpaceBudgetDeps) {
     this.#deps = deps;
     this.#segmentBytes = deps.options.walSegmentBytes ?? SEGMENT_BYTES;
+    const { disk, dataDir } = deps;
+    this.#hasSeparateWal = haveSeparateSpace(
+      disk.spacePool(dataDir.walDirectory),
+      disk.spacePool(dataDir.snapDirectory),
+    );
     this.#temporary = { error: Errors.Timeout, maxWaitMs: requestTimeoutMs(deps.options) };
   }
 
@@ -113,6 +120,7 @@ export class SpaceBudget {
     this.#disk = diskBudgets({
       freeBytes: disk.freeBytes(dataDir.snapDirectory, /* usesRootReserve */ true),
       walFreeBytes: disk.freeBytes(dataDir.walDirectory, /* usesRootReserve */ true),
+      hasSeparateWal: this.#hasSeparateWal,
       reserveBytes: backend.reserveBytes,
       isRefillRefused: backend.isRefillRefused,
       walReserveBytes: wal.reservedBytes,
