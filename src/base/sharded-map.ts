@@ -5,7 +5,6 @@
 
 import { type HashKey, keyedHash } from "./keyed-hash.ts";
 import { KeyedMap } from "./keyed-map.ts";
-import { maxOf } from "./lists.ts";
 
 const SPLIT_THRESHOLD = 8192;
 /** @fixed `SHARD_BY_PREFIX` is computed from it when the module loads. */
@@ -56,11 +55,6 @@ export class ShardedMap<Key, Value> {
   constructor(sharding: Sharding<Key>) {
     this.#sharding = sharding;
     this.#shards = [sharding.newShard()];
-  }
-
-  /** The size of the largest shard, for tests. */
-  get maxShardSize(): number {
-    return maxOf(this.#shards.map((shard) => shard.size));
   }
 
   get(key: Key): Value | undefined {

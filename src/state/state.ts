@@ -30,7 +30,7 @@ import { type Lease, Leases } from "./lease/leases.ts";
 import { type ConfState, encodeConfState, Members } from "./members.ts";
 import type { ChangesHook } from "./mvcc/changes.ts";
 import { Compaction, type UnfinishedCompaction } from "./mvcc/compaction.ts";
-import { checkHashRevision, HashStorage, type KeyValueHash, KeyValueHashJob } from "./mvcc/hash.ts";
+import { HashStorage } from "./mvcc/hash.ts";
 import { IndexCheckpointWriter } from "./mvcc/index-checkpoint.ts";
 import { KeyIndex } from "./mvcc/key-index.ts";
 import { Mvcc } from "./mvcc/mvcc.ts";
@@ -279,17 +279,6 @@ export class State {
   /** Returns the keys of a lease in byte order, as latin1 strings. */
   keysOf(lease: Lease): string[] {
     return Array.from(lease.keySlots.keys(), (slot) => this.mvcc.index.keyOf(slot)).sort();
-  }
-
-  /**
-   * Starts HashKV at a revision, or at the current revision for 0. Returns the hash itself if a
-   * compaction has stored one for that revision. Otherwise returns a job that computes the hash, or
-   * an error.
-   */
-  startHashKv(revision: number): KeyValueHash | KeyValueHashJob | RpcError {
-    const stored = this.hashes.find(revision);
-    if (stored !== undefined) return stored;
-    return checkHashRevision(this.mvcc, revision) ?? new KeyValueHashJob(this.mvcc, revision);
   }
 }
 

@@ -4,12 +4,13 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { contentOf as fileContent, replaceFile } from "../../test/simulation/content-of.ts";
 import { SimWorld } from "../../test/simulation/world.ts";
+import { openStore } from "../../test/support/run-storage.ts";
 import { startTask } from "../../test/support/run-task.ts";
 import { silentLogger } from "../base/log.ts";
 import { Backend } from "./backend.ts";
 import type { BackendOptions } from "./backend-options.ts";
 import { Bucket } from "./schema.ts";
-import { openStore, type Store } from "./store.ts";
+import type { Store } from "./store.ts";
 
 class Fixture {
   readonly world = new SimWorld(1);

@@ -300,16 +300,9 @@ function lock(file: File, path: string): void {
 }
 
 /**
- * Opens and locks the database, or creates an empty one.
+ * Opens and locks the database, or creates an empty one. Ending it early with `return` closes the
+ * file.
  * @throws DatabaseLockedError, DatabaseCorruptedError, or an I/O error
- */
-export function openStore(options: StoreOptions): Store {
-  return Job.runSync(openStoreSteps(options));
-}
-
-/**
- * Like `openStore`, but as a generator that yields between steps, so that other work can run.
- * Ending it early with `return` closes the file.
  */
 export function* openStoreSteps(options: StoreOptions): Steps<Store> {
   const store = openWithoutFreelist(options);

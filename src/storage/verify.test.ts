@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { flipBitIn, PAGE_BYTES, readFile } from "../../test/simulation/corruption.ts";
 import { SimWorld } from "../../test/simulation/world.ts";
+import { openStore } from "../../test/support/run-storage.ts";
 import { startTask } from "../../test/support/run-task.ts";
 import { CorruptionError } from "../base/corruption-error.ts";
 import { Job } from "../base/job.ts";
@@ -17,7 +18,6 @@ import type { Tx } from "./bolt/tx.ts";
 import { hasChecksums } from "./checksum.ts";
 import { CommitJob } from "./commit-job.ts";
 import { Bucket, MetaKey, revisionBytes, uint64Bytes } from "./schema.ts";
-import { openStore } from "./store.ts";
 import { verifySteps } from "./verify.ts";
 
 const PATH = "/db";

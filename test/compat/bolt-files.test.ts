@@ -13,15 +13,15 @@ import { toPromise } from "../../src/io/task.ts";
 import { Backend } from "../../src/storage/backend.ts";
 import { BackendMetrics } from "../../src/storage/backend-options.ts";
 import type { BackendSnapshot } from "../../src/storage/backend-snapshot.ts";
-import { checkState } from "../../src/storage/bolt/check.ts";
 import { emptyFile, type View } from "../../src/storage/bolt/db.ts";
 import { scanBucket } from "../../src/storage/bolt/scan.ts";
 import type { Tx } from "../../src/storage/bolt/tx.ts";
 import { CommitJob } from "../../src/storage/commit-job.ts";
 import { MetaKey } from "../../src/storage/schema.ts";
-import { openStore, type Store } from "../../src/storage/store.ts";
+import type { Store } from "../../src/storage/store.ts";
 import { stockBinaries } from "../../tools/stock.ts";
 import { SimRandom } from "../simulation/sim-random.ts";
+import { checkState, openStore } from "../support/run-storage.ts";
 import { startTask } from "../support/run-task.ts";
 import { temporaryDirectory } from "../support/temporary-directory.ts";
 

@@ -4,7 +4,6 @@
 import assert from "node:assert/strict";
 import { crc32c } from "../../src/base/crc32c.ts";
 import { MemoryDisk } from "../../src/io/memory-disk.ts";
-import { checkState } from "../../src/storage/bolt/check.ts";
 import { Db, emptyFile } from "../../src/storage/bolt/db.ts";
 import { encodeMetaPage, FREELIST_ABSENT } from "../../src/storage/bolt/meta.ts";
 import { BoltError, type PageSource } from "../../src/storage/bolt/page.ts";
@@ -15,6 +14,7 @@ import { RecordType } from "../../src/storage/wal/record.ts";
 import { segmentName, WalError } from "../../src/storage/wal/segment.ts";
 import { encodeEntry, encodeHardState } from "../../src/wire/generated/messages/raft.ts";
 import { encodeRecord, encodeSnapshot } from "../../src/wire/generated/messages/record.ts";
+import { checkState } from "../support/run-storage.ts";
 import { type FuzzTarget, tryParse, withSelector } from "./target.ts";
 
 /** Turns (type, length, payload) triples into WAL frames with a valid CRC chain. */

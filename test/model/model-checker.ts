@@ -6,7 +6,7 @@ import { crc32c } from "../../src/base/crc32c.ts";
 import { Job } from "../../src/base/job.ts";
 import { silentLogger } from "../../src/base/log.ts";
 import { apply, applyNextPart } from "../../src/state/apply.ts";
-import { KeyValueHashJob } from "../../src/state/mvcc/hash.ts";
+import { checkHashRevision, KeyValueHashJob } from "../../src/state/mvcc/hash.ts";
 import type { KeyValueList } from "../../src/state/mvcc/key-value-list.ts";
 import type { RecordStore } from "../../src/state/mvcc/record-store.ts";
 import type { ApplyOutcome } from "../../src/state/outcome.ts";
@@ -291,9 +291,7 @@ export class ModelChecker {
     const { model, state } = this;
     if (revision > model.revision || (revision > 0 && revision < model.compactRevision)) {
       const error = revision > model.revision ? Errors.FutureRev : Errors.Compacted;
-      const hash = state.startHashKv(revision);
-      if (hash instanceof RpcError) assert.equal(hash, error);
-      else assert.equal(state.hashes.find(revision), hash);
+      assert.equal(checkHashRevision(state.mvcc, revision), error);
       return;
     }
     const result = Job.runSync(new KeyValueHashJob(state.mvcc, revision).run(2));

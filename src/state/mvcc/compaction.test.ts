@@ -8,7 +8,7 @@ import { Errors } from "../../wire/errors.ts";
 import { encodeCompactionEntry } from "../../wire/generated/messages/quorate.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { StateOptions } from "../state.ts";
-import { KeyValueHashJob } from "./hash.ts";
+import { checkHashRevision, KeyValueHashJob } from "./hash.ts";
 
 function metaRevision(s: AppliedState, key: Uint8Array): number | undefined {
   const value = s.store.get(Bucket.meta, key);
@@ -174,8 +174,8 @@ test("a compaction stores the hash of the state before it", () => {
   same.compact(6);
   assert.deepEqual(hashOf(s.state, 0), hashOf(same.state, 0));
   assert.equal(hashOf(s.state, 0).compactRevision, 6);
-  assert.equal(s.state.startHashKv(5), Errors.Compacted);
-  assert.equal(s.state.startHashKv(9), Errors.FutureRev);
+  assert.equal(checkHashRevision(s.state.mvcc, 5), Errors.Compacted);
+  assert.equal(checkHashRevision(s.state.mvcc, 9), Errors.FutureRev);
 });
 
 test("the hashes of the last ten compactions are kept", () => {
@@ -195,8 +195,7 @@ test("an incremental hash blocks compaction and ignores later writes", () => {
   s.compact(10);
   s.finishCompaction();
   const expected = hashOf(s.state, 15);
-  const job = s.state.startHashKv(15);
-  assert.ok(job instanceof KeyValueHashJob);
+  const job = new KeyValueHashJob(s.state.mvcc, 15);
   const steps = job.run(/* recordsPerStep */ 1);
   steps.next();
   s.compact(20);

@@ -305,19 +305,6 @@ export function checkHashRevision(mvcc: Mvcc, revision: number): RpcError | null
   return revision > 0 && revision < mvcc.compactRevision ? Errors.Compacted : null;
 }
 
-/** Calls `KeepSet.has` for the key inside an encoded KeyValue. */
-export function isRecordKept(
-  keepSet: KeepSet,
-  main: number,
-  sub: number,
-  bytes: Uint8Array,
-  start: number,
-  end: number,
-): boolean {
-  findRecordKey(bytes, start, end);
-  return keepSet.has(bytes, foundKey.start, foundKey.end, main, sub);
-}
-
 // The keep set of a compaction: for each key, the newest revision at or below `atMain`.
 // etcd materializes this set, which can have millions of entries. We instead answer each membership
 // query from the key index during the scan, and cache a result only if finding it required a long

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { checkState } from "./check.ts";
+import { checkState } from "../../../test/support/run-storage.ts";
 import type { Span } from "./free-pages.ts";
 import type { Meta } from "./meta.ts";
 import { type Node, newBranch, newLeaf, writeNode } from "./node.ts";

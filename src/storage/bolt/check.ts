@@ -8,7 +8,7 @@
 // it reuses its buffers.
 
 import { CorruptionError } from "../../base/corruption-error.ts";
-import { type BulkSteps, Job } from "../../base/job.ts";
+import type { BulkSteps } from "../../base/job.ts";
 import { readBucketHeader } from "./bucket.ts";
 import { PageSet, type Span } from "./free-pages.ts";
 import { FREELIST_ABSENT, type Meta } from "./meta.ts";
@@ -47,11 +47,6 @@ export interface CheckOptions {
     keySize: number,
     valueSize: number,
   ) => void;
-}
-
-/** Runs `checkStateSteps` to completion. */
-export function checkState(source: PageSource, meta: Meta, free?: readonly Span[]): string[] {
-  return Job.runSync(checkStateSteps(source, meta, { free }));
 }
 
 /**

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { checkState } from "./check.ts";
+import { checkState } from "../../../test/support/run-storage.ts";
 import { Db, emptyFile } from "./db.ts";
 import { encodeMetaPage } from "./meta.ts";
 import { PageFlag, type PageSource, viewOf, writeHeader, writeUint64 } from "./page.ts";

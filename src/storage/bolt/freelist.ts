@@ -93,12 +93,6 @@ export class Freelist {
     return this.#readerCountByTxid.size === 0 ? 0 : this.#pendingPages;
   }
 
-  get readerCount(): number {
-    let count = 0;
-    for (const readers of this.#readerCountByTxid.values()) count += readers;
-    return count;
-  }
-
   /** Returns the first of `count` contiguous pages, or 0 when the file has to grow. */
   allocate(count: number): number {
     const start = this.#free.allocate(count);

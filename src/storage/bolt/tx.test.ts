@@ -6,8 +6,8 @@ import fc from "fast-check";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { overrideLimits } from "../../../test/support/override-limits.ts";
 import { assertWithSmallLimits } from "../../../test/support/property.ts";
+import { checkState } from "../../../test/support/run-storage.ts";
 import { scaled } from "../../../test/support/scale.ts";
-import { checkState } from "./check.ts";
 import { Db, emptyFile, type View } from "./db.ts";
 import type { Span } from "./free-pages.ts";
 import type { PageSource } from "./page.ts";
@@ -358,7 +358,7 @@ test("a pinned state can still be read after later commits", () => {
   store.db.unpin(pinned);
   for (let round = 30; round < 35; round++) fill(round);
   assert.ok(store.db.sizeBytes < grown, "the file shrinks once the reader has finished");
-  assert.equal(store.db.freelist.readerCount, 0);
+  assert.equal(store.db.freelist.pinnedPageCount, 0);
 });
 
 test("a truncated file is rejected with its offset", () => {

@@ -10,9 +10,9 @@ import { silentLogger } from "../../../src/base/log.ts";
 import { NodeClock } from "../../../src/io/node-clock.ts";
 import { NodeDisk } from "../../../src/io/node-disk.ts";
 import { Backend } from "../../../src/storage/backend.ts";
-import { openStore } from "../../../src/storage/store.ts";
 import { listSegments } from "../../../src/storage/wal/segment.ts";
 import { Wal } from "../../../src/storage/wal/wal.ts";
+import { openStore } from "../../support/run-storage.ts";
 import { until } from "../../support/until.ts";
 
 const disk = new NodeDisk({ isTemporary: true });

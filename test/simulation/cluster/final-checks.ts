@@ -5,7 +5,8 @@
 import { deepStrictEqual } from "node:assert";
 import { Job } from "../../../src/base/job.ts";
 import { Column } from "../../../src/state/accounting/prefix-tree.ts";
-import { isRecordKept, KeepSet } from "../../../src/state/mvcc/hash.ts";
+import { KeepSet } from "../../../src/state/mvcc/hash.ts";
+import { findRecordKey, foundKey } from "../../../src/state/mvcc/record-key.ts";
 import { ALL_RECORDS, Records } from "../../../src/storage/local-record-table.ts";
 import { snapshotRecordsSteps, validSnapshots } from "../../../src/storage/wal/log-summary.ts";
 import {
@@ -395,7 +396,9 @@ function compareRecords(cluster: SimCluster): void {
     const keepSet = new KeepSet(index, compactRevision, /* withTombstones */ true);
     let count = 0;
     member!.mvcc.scanRecords(0, 0, (main, sub, _tombstone, bytes, start, end) => {
-      const isKept = main >= compactRevision || isRecordKept(keepSet, main, sub, bytes, start, end);
+      findRecordKey(bytes, start, end);
+      const isKept =
+        main >= compactRevision || keepSet.has(bytes, foundKey.start, foundKey.end, main, sub);
       require(isKept, "compaction leaves no garbage", () => `m${number} has ${main}.${sub}`);
       count++;
       return true;

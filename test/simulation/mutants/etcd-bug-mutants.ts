@@ -40,7 +40,8 @@ export const etcdBugMutants: readonly Mutant[] = [
       replace(SimDisk.prototype, "rename", (rename) => {
         return function (this: SimDisk, from, to) {
           const member = cluster.nodes.find(({ machine }) => machine.disk === this)?.member;
-          const isLost = to.endsWith("/db") && member?.backend.isDefragmenting === true;
+          const isLost =
+            to.endsWith("/db") && (member?.backend.metrics.defragInflight.value ?? 0) > 0;
           if (!isLost) rename.call(this, from, to);
         };
       }),
