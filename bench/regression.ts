@@ -36,7 +36,7 @@ interface Workload {
 const WORKLOADS: readonly Workload[] = [
   single("Put", (tools, endpoint) => put(tools, endpoint, 100, 10, 20_000)),
   single("Txn", (tools, endpoint) => txn(tools, endpoint, 20_000)),
-  single("Range", (tools, endpoint) => range(tools, endpoint, "l", 100, 10, 30_000)),
+  single("Range", (tools, endpoint) => range(tools, endpoint, 100, 10, 30_000)),
   { name: "Update, 10 KB", members: 1, run: updateObjects },
   { name: "Update, 10 KB, 3 members", members: 3, run: updateObjects },
 ];

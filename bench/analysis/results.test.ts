@@ -4,12 +4,19 @@ import { test } from "node:test";
 import {
   generateFiles,
   isBehind,
+  readResults,
   renderMissedTargets,
   renderTable,
   selectRows,
   selectSummary,
 } from "./report.ts";
-import { formatResults, mergeResults, parseResults, type StoredRow } from "./results.ts";
+import {
+  formatResults,
+  parseResults,
+  type Results,
+  replaceGroup,
+  type StoredRow,
+} from "./results.ts";
 import { rowsFor, SHORTFALL } from "./rows.ts";
 
 /** Returns a row whose baseline is 1. */
@@ -21,21 +28,49 @@ function row(
   target = {},
 ): StoredRow {
   const measured = rowsFor(workload)(metric, unit, { stock: 1, quorate }, target);
-  return { ...measured, group: "put", date: "2026-01-01", commit: "abc1234", environment: "test" };
+  return { ...measured, group: "put" };
 }
 
 const PUT = row("Put", "throughput", "ops/s", 3);
 const PUT_P99 = row("Put", "p99 latency", "ms", 0.5);
 const RANGE = row("Range", "throughput", "ops/s", 4);
 
-test("a new run replaces matching rows and keeps each workload's rows together", () => {
-  const slower = row("Range", "throughput", "ops/s", 2);
-  assert.deepEqual(mergeResults([PUT, RANGE], [slower, PUT_P99]), [PUT, PUT_P99, slower]);
+const RUN: Results = {
+  commit: "abc1234",
+  date: "2026-01-01",
+  environment: "2 cores, 4 GiB",
+  missing: [],
+  rows: [],
+};
+
+test("a row of samples has their medians, and the range of the ratios within a round", () => {
+  const sampled = rowsFor("Put")("throughput", "ops/s", {
+    stock: [10, 40, 20],
+    quorate: [30, 60, 50],
+  });
+  assert.deepEqual([sampled.baseline, sampled.quorate], [20, 50]);
+  assert.match(renderTable([sampled]), /\| 2\.50× \| 1\.50× to 3\.00× \(3\) \|/);
+  assert.equal(PUT.spread, undefined);
 });
 
-test("results survive a round trip, including a missing baseline and a missed target", () => {
-  const rows = [{ ...PUT, baseline: Number.NaN }, row("Put", "RSS", "MB", 2, { max: 1 })];
-  assert.deepEqual(parseResults(formatResults(rows)), rows);
+test("a repeated group replaces all of its rows and keeps its place", () => {
+  const order = [{ name: "put" }, { name: "range" }, { name: "txn" }];
+  const range = { ...RANGE, group: "range" };
+  const partial = { ...RUN, missing: ["put", "txn"], rows: [range] };
+  const first = replaceGroup(partial, "put", [PUT, PUT_P99], order);
+  assert.deepEqual(first, { ...RUN, missing: ["txn"], rows: [PUT, PUT_P99, range] });
+  assert.deepEqual(replaceGroup(first, "put", [PUT], order).rows, [PUT, range]);
+});
+
+test("results survive a round trip, including a missing baseline, a range and a missed target", () => {
+  const rows = [
+    { ...PUT, baseline: Number.NaN },
+    { ...RANGE, spread: { rounds: 5, lowRatio: 3.5, highRatio: 4.25 } },
+    row("Put", "RSS", "MB", 2, { max: 1 }),
+  ];
+  for (const results of [RUN, { ...RUN, missing: ["idle", "txn"], rows }]) {
+    assert.deepEqual(parseResults(formatResults(results)), results);
+  }
 });
 
 test("the table omits a secondary metric unless it is behind etcd", () => {
@@ -49,8 +84,7 @@ test("the table omits a secondary metric unless it is behind etcd", () => {
 });
 
 test("RESULTS.md shows every row in which Quorate is behind etcd", () => {
-  const rows = parseResults(readFileSync(new URL("../results.tsv", import.meta.url), "utf8"));
-  const behind = rows.filter((row) => row.group !== "cli" && isBehind(row));
+  const behind = readResults().rows.filter(isBehind);
   const [, details] = generateFiles().get("RESULTS.md")!.split("<!-- BEGIN real-loads");
   assert.equal(details!.match(/\(behind\)/g)!.length, behind.length);
 });
@@ -63,7 +97,7 @@ test("the table names each server that did not sustain the offered rate", () => 
 });
 
 test("the summary and its chart omit a load that a server did not sustain", () => {
-  const cpu = row("20 updates/s of 2 KB", "CPU per write", "µs", 0.5);
+  const cpu = row("20 updates/s of 2 KB, mutual TLS", "CPU per write", "µs", 0.5);
   const shortfall = row(cpu.workload, SHORTFALL.metric, "%", 0);
   assert.equal(selectSummary([cpu, shortfall]).length, 1);
   assert.deepEqual(selectSummary([cpu, { ...shortfall, baseline: 55 }]), []);

@@ -34,6 +34,8 @@ export interface Bench {
   readonly rounds: number;
   /** The duration of one round for one server. */
   readonly seconds: number;
+  /** 1, or less in a trial run. It scales the warm-ups and the long waits. */
+  readonly scale: number;
 }
 
 /** Set at most one field. */

@@ -2,7 +2,7 @@
 
 import { type Bench, type Row, rowsFor, SHORTFALL } from "../analysis/rows.ts";
 import type { BenchCluster } from "./cluster-servers.ts";
-import { capture } from "./loads.ts";
+import { alternate, capture, type SamplesOf } from "./loads.ts";
 import { KINDS, type ServerKind, untilIdle } from "./servers.ts";
 
 export const API_SERVERS = 3;
@@ -20,8 +20,6 @@ export interface Resource {
 }
 
 export const LEASES: Resource = { name: "leases", rate: 1115, valueBytes: 900, objects: 25_000 };
-/** Fewer objects than leases, because 25,000 would add 1.4 GB to each member, and take minutes. */
-export const NODES: Resource = { name: "minions", rate: 98, valueBytes: 55_000, objects: 1000 };
 
 /** The result of one round. A core is one second of CPU time per second. */
 export interface MixSample {
@@ -35,8 +33,6 @@ export interface MixSample {
   readonly watchP50Ms: number;
   readonly watchP99Ms: number;
 }
-
-export type MixRounds = Record<ServerKind, MixSample[]>;
 
 const WARM_UP_UPDATES = 30_000;
 const WARM_UP_STEP_SECONDS = 3;
@@ -58,7 +54,7 @@ export function apiServerFlags({ endpoints, pids, tls }: BenchCluster): string[]
  */
 export async function warmUpCluster(bench: Bench, cluster: BenchCluster): Promise<void> {
   process.stderr.write(`warm-up, ${cluster.kind} …\n`);
-  for (let updates = 0; updates < WARM_UP_UPDATES; ) {
+  for (let updates = 0; updates < WARM_UP_UPDATES * bench.scale; ) {
     const output = await capture(bench.tools.load, [
       "kube-update",
       ...apiServerFlags(cluster),
@@ -77,17 +73,14 @@ export async function alternateMix(
   bench: Bench,
   clusters: Record<ServerKind, BenchCluster>,
   resources: readonly Resource[],
-): Promise<MixRounds> {
-  const rounds: MixRounds = { stock: [], quorate: [] };
-  for (let round = 0; round <= bench.rounds; round++) {
-    for (const kind of KINDS) {
-      const sample = await runMix(bench, clusters[kind], resources);
-      if (round === 0) continue;
-      rounds[kind].push(sample);
-      process.stderr.write(`  ${kind.padEnd(8)}${describe(sample)}\n`);
-    }
-  }
-  return rounds;
+): Promise<SamplesOf<MixSample>> {
+  const warmUp = { ...bench, seconds: Math.min(bench.seconds, WARM_UP_STEP_SECONDS) };
+  for (const kind of KINDS) await runMix(warmUp, clusters[kind], resources);
+  return alternate(bench.rounds, async (kind) => {
+    const sample = await runMix(bench, clusters[kind], resources);
+    process.stderr.write(`  ${kind.padEnd(8)}${describe(sample)}\n`);
+    return sample;
+  });
 }
 
 async function runMix(
@@ -122,18 +115,22 @@ function describe({ rate, serverCores, generatorCores, p50Ms, p99Ms }: MixSample
 export function costRows(
   workload: string,
   resources: readonly Resource[],
-  rounds: MixRounds,
+  samplesOf: SamplesOf<MixSample>,
   maxCpuRatio?: number,
 ): Row[] {
   const offeredRate = resources.reduce((sum, { rate }) => sum + rate, 0);
   const mean = (kind: ServerKind, field: keyof MixSample): number =>
-    rounds[kind].reduce((sum, sample) => sum + sample[field], 0) / rounds[kind].length;
+    samplesOf(field)[kind].reduce((sum, value, _, { length }) => sum + value / length, 0);
   const cpuMicros = (kind: ServerKind) => (mean(kind, "serverCores") / mean(kind, "rate")) * 1e6;
   const shortfallPercent = (kind: ServerKind) =>
     Math.max(0, Math.floor(100 * (1 - mean(kind, "rate") / offeredRate)));
+  const cpuMicrosByRound = (kind: ServerKind) =>
+    samplesOf("serverCores")[kind].map((cores, at) => (cores / samplesOf("rate")[kind][at]!) * 1e6);
   const row = rowsFor(workload);
+  const cpuRow = row("CPU per write", "µs", cpuMicros, { maxRatio: maxCpuRatio });
+  const { spread } = row("CPU per write", "µs", cpuMicrosByRound);
   return [
-    row("CPU per write", "µs", cpuMicros, { maxRatio: maxCpuRatio }),
+    { ...cpuRow, ...(spread && { spread }) },
     row(SHORTFALL.metric, "%", shortfallPercent, { max: SHORTFALL.maxPercent }),
   ];
 }

@@ -1,4 +1,4 @@
-// The most expensive valid request for each RPC, for a store with a million keys under PREFIX.
+// The most expensive valid request for each RPC, for a store with many keys under PREFIX.
 
 import { encodeUsageRequest } from "../../src/wire/generated/messages/quorate.ts";
 import {
@@ -136,7 +136,7 @@ const reads = (keys: number): readonly HeavyRequest[] => [
     },
   },
   unary(
-    "LeaseTimeToLive with a million keys",
+    "LeaseTimeToLive with all keys",
     Paths.Lease.LeaseTimeToLive,
     encodeLeaseTimeToLiveRequest({ id: LEASE, keys: true }),
   ),
@@ -148,7 +148,7 @@ const reads = (keys: number): readonly HeavyRequest[] => [
   unary("Defragment", Paths.Maintenance.Defragment, NOTHING),
   unary("MemberList", Paths.Cluster.MemberList, NOTHING),
   {
-    name: "Lock with a million waiters",
+    name: "Lock with every key as a waiter",
     run: (client) => {
       // Every key under PREFIX counts as an earlier waiter for this lock.
       const request = encodeLockRequest({ name: text("/registry/fill") });
@@ -178,13 +178,13 @@ const COMPARES: HeavyRequest = unary(
 );
 
 const DELETE: HeavyRequest = unary(
-  "DeleteRange of a million keys with prev_kv",
+  "DeleteRange of all keys with prev_kv",
   Paths.KV.DeleteRange,
   encodeDeleteRangeRequest({ ...all, prevKv: true }),
 );
 
 const REVOKE: HeavyRequest = unary(
-  "LeaseRevoke with a million keys",
+  "LeaseRevoke with all keys",
   Paths.Lease.LeaseRevoke,
   encodeLeaseRevokeRequest({ id: LEASE }),
 );
@@ -192,5 +192,5 @@ const REVOKE: HeavyRequest = unary(
 /** Compacts almost the entire history of a store that was filled at 100 keys per transaction. */
 function compact(keys: number): HeavyRequest {
   const body = encodeCompactionRequest({ revision: keys / 100, physical: true });
-  return unary("Compact, a million key revisions", Paths.KV.Compact, body);
+  return unary("Compact, all revisions", Paths.KV.Compact, body);
 }

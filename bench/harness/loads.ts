@@ -2,6 +2,7 @@
 // tool, or the Go program in bench/load for workloads that it lacks.
 
 import { spawn } from "node:child_process";
+import { startBackgroundProcess } from "../../test/support/background-process.ts";
 import type { Bench } from "../analysis/rows.ts";
 import { KINDS, type Server, type ServerKind, untilIdle } from "./servers.ts";
 
@@ -56,14 +57,16 @@ function sizedLoad({ load, step = 1000 }: LoadTarget, requests: number): Load {
   return load(step * Math.max(1, Math.round(requests / step)));
 }
 
-/**
- * Calls `measure` for both servers in each round, so that drift in host speed affects both. Returns
- * a function that selects one field's samples for `rowsFor`.
- */
+/** Selects one field's samples, as `rowsFor` takes them. */
+export type SamplesOf<Sample> = <Field extends keyof Sample>(
+  field: Field,
+) => Record<ServerKind, Sample[Field][]>;
+
+/** Calls `measure` for both servers in each round, so that drift in host speed affects both. */
 export async function alternate<Sample>(
   rounds: number,
   measure: (kind: ServerKind) => Promise<Sample>,
-): Promise<<Field extends keyof Sample>(field: Field) => Record<ServerKind, Sample[Field][]>> {
+): Promise<SamplesOf<Sample>> {
   const [stock, quorate]: [Sample[], Sample[]] = [[], []];
   for (let round = 0; round < rounds; round++) {
     stock.push(await measure("stock"));
@@ -75,28 +78,44 @@ export async function alternate<Sample>(
   });
 }
 
-/**
- * Warms up both servers, and then runs the load for about `bench.seconds` per server and round. The
- * rounds alternate between the servers, so that drift in host speed affects both. Returns a
- * function that gives the medians of a field.
- */
+/** Warms up both servers, and then alternates rounds of about `bench.seconds` per server. */
 export async function alternateLoads(
   bench: Bench,
   targetOf: (kind: ServerKind) => LoadTarget,
   warmUpSeconds: number,
-): Promise<(field: keyof Result) => (kind: ServerKind) => number> {
-  const results: Record<ServerKind, Result[]> = { stock: [], quorate: [] };
+): Promise<SamplesOf<Result>> {
   const rates = { stock: 0, quorate: 0 };
-  for (const kind of KINDS) rates[kind] = await warmUp(targetOf(kind), warmUpSeconds);
-  for (let round = 0; round < bench.rounds; round++) {
-    for (const kind of KINDS) {
-      const target = targetOf(kind);
-      const load = sizedLoad(target, rates[kind] * bench.seconds);
-      results[kind].push(await runLoad(target.server, load));
-      await untilIdle(target.server);
-    }
-  }
-  return (field) => (kind) => median(results[kind].map((result) => result[field]));
+  for (const kind of KINDS) rates[kind] = await warmUp(targetOf(kind), warmUpSeconds * bench.scale);
+  return alternate(bench.rounds, async (kind) => {
+    const target = targetOf(kind);
+    const result = await runLoad(target.server, sizedLoad(target, rates[kind] * bench.seconds));
+    await untilIdle(target.server);
+    return result;
+  });
+}
+
+/** One request of load/paced.go. */
+interface PacedPut {
+  readonly sentUnixMs: number;
+  readonly latencyMs: number;
+}
+
+/**
+ * Starts an open-loop stream of puts. Returns a function that stops it, and gives the p99 latency
+ * in milliseconds of the puts that were sent between two Unix times.
+ */
+export async function startPacedPuts(
+  generator: string,
+  flags: readonly string[],
+): Promise<(fromUnixMs: number, toUnixMs: number) => Promise<number>> {
+  const writer = await startBackgroundProcess(generator, ["paced", "--timeout=30s", ...flags]);
+  return async (fromUnixMs, toUnixMs) => {
+    const latencies = (JSON.parse(await writer.end()) as PacedPut[])
+      .filter(({ sentUnixMs }) => sentUnixMs >= fromUnixMs && sentUnixMs <= toUnixMs)
+      .map(({ latencyMs }) => latencyMs)
+      .sort((a, b) => a - b);
+    return latencies[Math.floor(0.99 * latencies.length)] ?? Number.NaN;
+  };
 }
 
 type Parsed = Omit<Result, "cpuMicros"> & { readonly requests?: number };

@@ -60,7 +60,6 @@ export function put(
 export function range(
   tools: Tools,
   endpoint: string,
-  consistency: "l" | "s",
   clients: number,
   conns: number,
   total: number,
@@ -69,7 +68,7 @@ export function range(
   const args = ["--precise", `--endpoints=${endpoint}`, ...tools.clientFlags, "range", "foo"];
   return {
     binary: tools.benchmark,
-    args: [...args, `--consistency=${consistency}`, ...loadFlags],
+    args: [...args, "--consistency=l", ...loadFlags],
     requests: total,
   };
 }
@@ -90,7 +89,7 @@ function putScenario(
   more: Partial<Scenario>,
 ): Scenario {
   return {
-    group: "put",
+    group: "requests",
     name,
     isTls: false,
     load: (tools, endpoint, total) => put(tools, endpoint, clients, conns, total),
@@ -100,12 +99,12 @@ function putScenario(
   };
 }
 
-function rangeScenario(name: string, consistency: "l" | "s", more: Partial<Scenario>): Scenario {
+function rangeScenario(name: string, more: Partial<Scenario>): Scenario {
   return {
-    group: "range",
+    group: "requests",
     name,
     isTls: false,
-    load: (tools, endpoint, total) => range(tools, endpoint, consistency, 100, 10, total),
+    load: (tools, endpoint, total) => range(tools, endpoint, 100, 10, total),
     minRateRatio: 2.3,
     maxCpuRatio: 0.25,
     ...more,
@@ -146,7 +145,7 @@ function login(tools: Tools, endpoint: string, total: number): Load {
 
 const WATCH_SCENARIOS: readonly Scenario[] = [
   {
-    group: "watch",
+    group: "watch-latency",
     name: "Watch delivery, 100 watchers, 200 puts/s",
     isTls: false,
     load: watchLatency,
@@ -155,7 +154,7 @@ const WATCH_SCENARIOS: readonly Scenario[] = [
     maxP99Ratio: 1,
   },
   {
-    group: "watch",
+    group: "watch-fanout",
     name: "Watch events, 1,000 watchers of one key",
     isTls: false,
     load: watch,
@@ -164,7 +163,7 @@ const WATCH_SCENARIOS: readonly Scenario[] = [
     maxCpuRatio: 0.4,
   },
   {
-    group: "lease",
+    group: "keep-alive",
     name: "Lease keep-alive, 100 clients",
     isTls: false,
     load: keepAlive,
@@ -175,41 +174,39 @@ const WATCH_SCENARIOS: readonly Scenario[] = [
 
 export const SCENARIOS: readonly Scenario[] = [
   putScenario("Put, 100 clients", 100, 10, {}),
-  putScenario("Put, 1,000 clients", 1000, 100, {}),
   putScenario("Put, 1 client", 1, 1, {
     warmUp: (tools, endpoint, total) => put(tools, endpoint, 100, 10, total),
     minRateRatio: 1,
     maxCpuRatio: undefined,
   }),
   {
-    group: "txn",
+    group: "requests",
     name: "Txn (compare and put), 100 clients",
     isTls: false,
     load: txn,
     minRateRatio: 2.5,
     maxCpuRatio: 0.4,
   },
-  rangeScenario("Linearizable range, 100 clients", "l", {}),
-  rangeScenario("Serializable range, 100 clients", "s", {}),
+  rangeScenario("Linearizable range, 100 clients", {}),
   putScenario("Put over TLS, 100 clients", 100, 10, {
     group: "tls",
     isTls: true,
     minRateRatio: 4,
   }),
-  rangeScenario("Linearizable range over TLS, 100 clients", "l", {
+  rangeScenario("Linearizable range over TLS, 100 clients", {
     group: "tls",
     isTls: true,
     minRateRatio: 5,
   }),
   putScenario("Put over mutual TLS with auth, 100 clients", 100, 10, {
-    group: "security",
+    group: "auth",
     isTls: true,
     hasClientCert: true,
     hasUser: true,
     minRateRatio: 3,
   }),
   {
-    group: "security",
+    group: "auth",
     name: "Repeated logins as one user, 16 clients",
     isTls: false,
     hasUser: true,

@@ -1,8 +1,7 @@
 // Starts a single etcd or Quorate member for a benchmark, and reads its CPU time and memory usage
 // from /proc.
 
-import { execFileSync, fork } from "node:child_process";
-import { once } from "node:events";
+import { execFileSync } from "node:child_process";
 import { existsSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { createConnection } from "node:net";
 import { tmpdir } from "node:os";
@@ -52,15 +51,6 @@ export interface Server {
   stop(): Promise<void>;
 }
 
-export interface BareServerOptions {
-  readonly port: number;
-  readonly requestBytes: number;
-  readonly responseBytes: number;
-  /** True if the server syncs each request to disk before it responds. */
-  readonly isDurable: boolean;
-  readonly tls: Certificate;
-}
-
 const CLOCK_TICKS_PER_SECOND = 100;
 /** A server is idle if it uses at most one clock tick of CPU time in this interval. */
 const IDLE_INTERVAL_MS = 100;
@@ -96,26 +86,6 @@ export async function startServer(options: ServerOptions): Promise<Server> {
       // etcd logs errors on every shutdown. Quorate should not, so its errors are shown.
       if (options.kind === "quorate") process.stderr.write(member.log);
       if (isTemporary) rmSync(dataDir, { recursive: true, force: true });
-    },
-  };
-}
-
-/** Starts bare-server.ts. */
-export async function startBareServer(
-  { node }: Binaries,
-  options: BareServerOptions,
-): Promise<Pick<Server, "cpuSeconds" | "stop">> {
-  const directory = mkdtempSync(join(tmpdir(), "quorate-bench-bare-"));
-  const json = JSON.stringify({ ...options, path: join(directory, "log") });
-  const child = fork(new URL("bare-server.ts", import.meta.url), [json], { execPath: node });
-  const exited = once(child, "exit");
-  await once(child, "message");
-  return {
-    cpuSeconds: () => cpuSeconds(child.pid!),
-    stop: async () => {
-      child.kill();
-      await exited;
-      rmSync(directory, { recursive: true });
     },
   };
 }

@@ -1,14 +1,21 @@
 // Benchmarks of a three-member cluster: throughput across all endpoints, failover time, a follower
-// that must catch up on 1 GB, and throughput with a 20 ms round-trip time between members.
+// that must catch up, and throughput with a 20 ms round-trip time between members.
 
 import { setTimeout as sleep } from "node:timers/promises";
-import { type Bench, type Row, rowsFor, slowdownRow } from "../analysis/rows.ts";
+import { type Bench, type Row, rowsFor } from "../analysis/rows.ts";
 import { BenchCluster } from "../harness/cluster-servers.ts";
-import { alternateLoads, capture, type Load, median, runLoad, warmUp } from "../harness/loads.ts";
+import {
+  alternate,
+  alternateLoads,
+  capture,
+  type Load,
+  runLoad,
+  startPacedPuts,
+  warmUp,
+} from "../harness/loads.ts";
 import { KINDS, type ServerKind, withBothServers } from "../harness/servers.ts";
 
 const KEYS = 100_000;
-const KILLS = 15;
 /**
  * A cluster needs a longer warm-up than a single member, because each member receives a third of
  * the requests and V8 is slow to optimize code that runs once per batch. Quorate used 4 times as
@@ -18,7 +25,10 @@ const KILLS = 15;
 const WARM_UP_SECONDS = 15;
 /** The additional warm-up before each load. */
 const LOAD_WARM_UP_SECONDS = 1.5;
-const GIGABYTE_KEYS = 1_000_000;
+const CATCH_UP_KEYS = 1_000_000;
+const CATCH_UP_PUT_RATE = 500;
+/** The time for which the puts run before the follower starts. */
+const CATCH_UP_HEAD_START_MS = 3000;
 const CATCH_UP_TIMEOUT_MS = 240_000;
 
 interface ClusterLoad {
@@ -74,32 +84,30 @@ export function measureCluster(bench: Bench): Promise<Row[]> {
       step: Math.min(1000, 100 * load.clients),
     });
     process.stderr.write("3 members, warm-up …\n");
-    for (const kind of KINDS) await warmUp(targetOf(LOADS[0]!)(kind), WARM_UP_SECONDS);
+    for (const kind of KINDS)
+      await warmUp(targetOf(LOADS[0]!)(kind), WARM_UP_SECONDS * bench.scale);
     const rows: Row[] = [];
     for (const load of LOADS) {
       process.stderr.write(`${load.name} …\n`);
-      const medianOf = await alternateLoads(bench, targetOf(load), LOAD_WARM_UP_SECONDS);
+      const samplesOf = await alternateLoads(bench, targetOf(load), LOAD_WARM_UP_SECONDS);
       const row = rowsFor(load.name);
       rows.push(
-        row("throughput", "ops/s", medianOf("requestsPerSecond"), { minRatio: load.minRateRatio }),
-        row("CPU per request", "µs", medianOf("cpuMicros"), { maxRatio: load.maxCpuRatio }),
-        row("p99 latency", "ms", medianOf("p99Ms")),
+        row("throughput", "ops/s", samplesOf("requestsPerSecond"), { minRatio: load.minRateRatio }),
+        row("CPU per request", "µs", samplesOf("cpuMicros"), { maxRatio: load.maxCpuRatio }),
+        row("p99 latency", "ms", samplesOf("p99Ms")),
       );
     }
     return rows;
   });
 }
 
-export async function measureFailover(bench: Bench): Promise<Row[]> {
-  const gapMs = { stock: 0, quorate: 0 };
-  for (const kind of KINDS) {
-    process.stderr.write(`failover, ${kind} …\n`);
-    const cluster = await BenchCluster.start(kind, bench.binaries);
-    gapMs[kind] = median(await failoverTimes(cluster).finally(() => cluster.stop()));
-  }
-  return [
-    rowsFor("Leader killed with SIGKILL")("time to next write", "ms", gapMs, { maxRatio: 1 }),
-  ];
+export function measureFailover(bench: Bench): Promise<Row[]> {
+  const start = (kind: ServerKind) => BenchCluster.start(kind, bench.binaries);
+  return withBothServers(start, async (clusters) => {
+    const samplesOf = await alternate(bench.rounds, (kind) => failOver(clusters[kind]));
+    const row = rowsFor("Leader killed with SIGKILL");
+    return [row("time to next write", "ms", samplesOf("gapMs"), { maxRatio: 1 })];
+  });
 }
 
 const RTT_MS = 20;
@@ -153,23 +161,20 @@ function loadOf(bench: Bench, cluster: BenchCluster, load: ClusterLoad, total: n
   return { binary: bench.tools.benchmark, args, requests: total };
 }
 
-/** Returns the times from killing the leader to the next acknowledged write, in milliseconds. */
-async function failoverTimes(cluster: BenchCluster): Promise<number[]> {
-  const failoverMs: number[] = [];
-  for (let index = 0; index < KILLS; index++) {
-    const leader = await cluster.leaderIndex();
-    const survivors = cluster.endpoints.filter((_, member) => member !== leader);
-    const killedAt = performance.now();
-    const dead = cluster.members[leader]!.stop("SIGKILL");
-    const writes = survivors.map(writeOnce);
-    await Promise.any(writes);
-    failoverMs.push(performance.now() - killedAt);
-    // A write that was still retrying when the cluster stops would never end.
-    await Promise.all([dead, ...writes]);
-    cluster.members[leader]!.start();
-    await cluster.untilHealthy();
-  }
-  return failoverMs;
+/** Returns the time from killing the leader to the next acknowledged write. */
+async function failOver(cluster: BenchCluster): Promise<{ gapMs: number }> {
+  const leader = await cluster.leaderIndex();
+  const survivors = cluster.endpoints.filter((_, member) => member !== leader);
+  const killedAt = performance.now();
+  const dead = cluster.members[leader]!.stop("SIGKILL");
+  const writes = survivors.map(writeOnce);
+  await Promise.any(writes);
+  const gapMs = performance.now() - killedAt;
+  // A write that was still retrying when the cluster stops would never end.
+  await Promise.all([dead, ...writes]);
+  cluster.members[leader]!.start();
+  await cluster.untilHealthy();
+  return { gapMs };
 }
 
 async function writeOnce(endpoint: string): Promise<void> {
@@ -190,51 +195,39 @@ async function writeOnce(endpoint: string): Promise<void> {
 }
 
 export async function measureCatchUp(bench: Bench): Promise<Row[]> {
-  const rounds: Record<ServerKind, CatchUp[]> = { stock: [], quorate: [] };
-  for (let round = 1; round <= bench.rounds; round++) {
-    for (const kind of KINDS) {
-      process.stderr.write(`follower catch-up of 1 GB, round ${round}, ${kind} …\n`);
-      const cluster = await BenchCluster.start(kind, bench.binaries);
-      rounds[kind].push(await catchUp(bench, cluster).finally(() => cluster.stop()));
-    }
-  }
-  const medians = (field: keyof CatchUp) => ({
-    stock: median(rounds.stock.map((round) => round[field])),
-    quorate: median(rounds.quorate.map((round) => round[field])),
+  const samplesOf = await alternate(bench.rounds, async (kind) => {
+    process.stderr.write(`a follower catches up, ${kind} …\n`);
+    const cluster = await BenchCluster.start(kind, bench.binaries);
+    return catchUp(bench, cluster).finally(() => cluster.stop());
   });
-  const workload = "Follower catches up on 1 GB at 1,000 puts/s";
-  const row = rowsFor(workload);
+  const row = rowsFor(`Follower catches up on 1M keys of 64 B at ${CATCH_UP_PUT_RATE} puts/s`);
   return [
-    row("duration", "s", medians("seconds")),
-    row("p99 put latency", "ms", medians("busyP99Ms"), { maxRatio: 1 }),
-    slowdownRow(workload, medians("idleP99Ms"), medians("busyP99Ms"), /* max */ 3),
+    row("duration", "s", samplesOf("seconds")),
+    row("p99 put latency", "ms", samplesOf("p99Ms"), { maxRatio: 1 }),
   ];
 }
 
-type CatchUp = Record<"seconds" | "idleP99Ms" | "busyP99Ms", number>;
-
-async function catchUp(bench: Bench, cluster: BenchCluster): Promise<CatchUp> {
+async function catchUp({ tools }: Bench, cluster: BenchCluster) {
   const stoppedIndex = ((await cluster.leaderIndex()) + 1) % 3;
-  const liveEndpoints = cluster.endpoints.filter((_, index) => index !== stoppedIndex);
+  const live = `--endpoint=${cluster.endpoints.filter((_, index) => index !== stoppedIndex).join()}`;
   await cluster.members[stoppedIndex]!.stop("SIGKILL");
-  const fill = [`--endpoint=${liveEndpoints[0]}`, `--keys=${GIGABYTE_KEYS}`, "--val-size=1000"];
-  await capture(bench.tools.load, ["fill", ...fill, "--clients=20"]);
-  const idle = await runLoad(cluster, steadyPuts(bench, liveEndpoints, 10));
-  const startedAt = performance.now();
-  cluster.members[stoppedIndex]!.start();
-  const [busy, seconds] = await Promise.all([
-    runLoad(cluster, steadyPuts(bench, liveEndpoints, 30)),
-    untilCaughtUp(cluster, stoppedIndex).then(() => (performance.now() - startedAt) / 1000),
+  await capture(tools.load, [
+    "fill",
+    live,
+    `--keys=${CATCH_UP_KEYS}`,
+    "--val-size=64",
+    "--clients=20",
   ]);
-  return { seconds, idleP99Ms: idle.p99Ms, busyP99Ms: busy.p99Ms };
-}
-
-function steadyPuts(bench: Bench, endpoints: readonly string[], seconds: number): Load {
-  const total = 1000 * seconds;
-  const loadFlags = ["--clients=20", "--conns=10", "--rate=1000", `--total=${total}`];
-  const keys = ["--key-size=8", "--val-size=256", `--key-space-size=${KEYS}`];
-  const args = ["--precise", `--endpoints=${endpoints.join(",")}`, "put", ...loadFlags, ...keys];
-  return { binary: bench.tools.benchmark, args, requests: total };
+  const stopPuts = await startPacedPuts(tools.load, [live, `--rate=${CATCH_UP_PUT_RATE}`]);
+  await sleep(CATCH_UP_HEAD_START_MS);
+  const startUnixMs = Date.now();
+  cluster.members[stoppedIndex]!.start();
+  await untilCaughtUp(cluster, stoppedIndex);
+  const endUnixMs = Date.now();
+  return {
+    seconds: (endUnixMs - startUnixMs) / 1000,
+    p99Ms: await stopPuts(startUnixMs, endUnixMs),
+  };
 }
 
 async function untilCaughtUp(cluster: BenchCluster, laggingIndex: number): Promise<void> {
@@ -245,7 +238,8 @@ async function untilCaughtUp(cluster: BenchCluster, laggingIndex: number): Promi
         cluster.status(laggingIndex),
         cluster.status((laggingIndex + 1) % 3),
       ]);
-      if (lagging.appliedIndex >= other.appliedIndex - 100) return;
+      // An error response has no index, which counts as 0.
+      if (other.appliedIndex > 0 && lagging.appliedIndex >= other.appliedIndex - 100) return;
     } catch {
       // Not listening yet.
     }

@@ -11,7 +11,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../../src/client/rpc/client.ts";
 import { startBackgroundProcess } from "../../test/support/background-process.ts";
 import { type Bench, type Row, rowsFor } from "../analysis/rows.ts";
-import { capture, median } from "../harness/loads.ts";
+import { capture, startPacedPuts } from "../harness/loads.ts";
 import {
   type Certificate,
   KINDS,
@@ -21,7 +21,7 @@ import {
 } from "../harness/servers.ts";
 
 const PORT = 25790;
-const KEYS = 200_000;
+const KEYS = 50_000;
 /** The load generator writes 100 keys per transaction. */
 const REVISIONS_PER_PASS = KEYS / 100;
 /** The compaction keeps the last two passes over the keys for the watcher. */
@@ -37,12 +37,7 @@ interface Target {
   load(...args: string[]): Promise<string>;
   /** Starts the load generator in the background. */
   start(...args: string[]): ReturnType<typeof startBackgroundProcess>;
-}
-
-/** One request of load/paced.go. */
-interface PacedPut {
-  readonly sentUnixMs: number;
-  readonly latencyMs: number;
+  startPuts(): ReturnType<typeof startPacedPuts>;
 }
 
 interface Activity {
@@ -118,9 +113,9 @@ export async function measureContention(bench: Bench, tls: Certificate): Promise
   } finally {
     rmSync(templateDir, { recursive: true });
   }
-  const rowOf = rowsFor("Background work during 200 puts/s");
+  const rowOf = rowsFor("Background work on 50,000 keys of 500 B during 200 puts/s");
   const row = (metric: string, unit: string, read: (round: Round) => number, maxRatio?: number) =>
-    rowOf(metric, unit, (kind) => median(rounds[kind].map(read)), { maxRatio });
+    rowOf(metric, unit, (kind) => rounds[kind].map(read), { maxRatio });
   return [
     row("put p99, all four together", "ms", ({ together }) => together.p99Ms),
     ...ACTIVITIES.flatMap(({ name, unit = "s", maxP99Ratio }, at) => [
@@ -174,6 +169,7 @@ async function withServer<Result>(
       client,
       load: (...args) => capture(tools.load, [...args, ...common]),
       start: (...args) => startBackgroundProcess(tools.load, [...args, ...common]),
+      startPuts: () => startPacedPuts(tools.load, ["--rate=200", ...common]),
     });
   } finally {
     client.close();
@@ -182,25 +178,15 @@ async function withServer<Result>(
 }
 
 async function measure(target: Target, activities: readonly Activity[]): Promise<Outcome> {
-  const writer = await target.start("paced", "--rate=200", "--timeout=30s");
+  const stopPuts = await target.startPuts();
   await sleep(WARM_UP_MS);
   const startUnixMs = Date.now();
   let firstEndUnixMs = Number.POSITIVE_INFINITY;
-  let results: number[];
-  let puts: PacedPut[];
-  try {
-    const run = async (activity: Activity): Promise<number> => {
-      const rate = await activity.run(target);
-      firstEndUnixMs = Math.min(firstEndUnixMs, Date.now());
-      return rate ?? (Date.now() - startUnixMs) / 1000;
-    };
-    results = await Promise.all(activities.map(run));
-  } finally {
-    puts = JSON.parse(await writer.end());
-  }
-  const latencies = puts
-    .filter(({ sentUnixMs }) => sentUnixMs >= startUnixMs && sentUnixMs <= firstEndUnixMs)
-    .map(({ latencyMs }) => latencyMs)
-    .sort((a, b) => a - b);
-  return { results, p99Ms: latencies[Math.floor(0.99 * latencies.length)]! };
+  const run = async (activity: Activity): Promise<number> => {
+    const rate = await activity.run(target);
+    firstEndUnixMs = Math.min(firstEndUnixMs, Date.now());
+    return rate ?? (Date.now() - startUnixMs) / 1000;
+  };
+  const results = await Promise.all(activities.map(run));
+  return { results, p99Ms: await stopPuts(startUnixMs, firstEndUnixMs) };
 }

@@ -1,16 +1,15 @@
 // Measures long-running operations: large ranges, counts, defragmentation and startup. Quorate
 // fills a data directory once, and each server runs on its own copy.
 
-import { execFileSync, spawnSync } from "node:child_process";
+import { execFileSync } from "node:child_process";
 import { cpSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { type Bench, type Row, rowsFor } from "../analysis/rows.ts";
-import { capture, median, runLoad } from "../harness/loads.ts";
-import { type Server, type ServerKind, startServer } from "../harness/servers.ts";
+import { alternate, capture, median, runLoad } from "../harness/loads.ts";
+import { binaryOf, KINDS, type Server, type ServerKind, startServer } from "../harness/servers.ts";
 
 const PORT = 25590;
-const KINDS = ["stock", "quorate"] as const satisfies ServerKind[];
 const STARTS = 3;
 const RANGES = 5;
 const COUNTS = 200;
@@ -28,12 +27,14 @@ interface Data {
   readonly valueBytes: number;
 }
 
-/** Fills a data directory, and calls `measure` for each kind of server with a fresh copy. */
-async function withDataCopies(
+/** Calls `measure` with a fresh copy of a filled data directory. */
+type WithCopy = <Result>(measure: (dataDir: string) => Promise<Result>) => Promise<Result>;
+
+async function withData<Result>(
   bench: Bench,
   data: Data,
-  measure: (kind: ServerKind, dataDir: string) => Promise<void>,
-): Promise<void> {
+  use: (withCopy: WithCopy) => Promise<Result>,
+): Promise<Result> {
   const templateDir = mkdtempSync(join(tmpdir(), "quorate-bench-full-"));
   const { binaries, tools } = bench;
   const server = await startServer({ kind: "quorate", binaries, port: PORT, dataDir: templateDir });
@@ -42,14 +43,24 @@ async function withDataCopies(
   const target = [`--endpoint=${server.endpoint}`, "--clients=10", "--conns=10"];
   await capture(tools.load, ["fill", ...target, ...loadFlags]);
   await server.stop();
-  for (const kind of KINDS) {
-    const dataDir = `${templateDir}-${kind}`;
+  const withCopy: WithCopy = (measure) => {
+    const dataDir = `${templateDir}-copy`;
     cpSync(templateDir, dataDir, { recursive: true });
     execFileSync("sync");
-    await measure(kind, dataDir);
-    rmSync(dataDir, { recursive: true });
-  }
-  rmSync(templateDir, { recursive: true });
+    return measure(dataDir).finally(() => rmSync(dataDir, { recursive: true }));
+  };
+  return use(withCopy).finally(() => rmSync(templateDir, { recursive: true }));
+}
+
+/** Fills a data directory, and calls `measure` for each kind of server with a fresh copy. */
+function withDataCopies(
+  bench: Bench,
+  data: Data,
+  measure: (kind: ServerKind, dataDir: string) => Promise<void>,
+): Promise<void> {
+  return withData(bench, data, async (withCopy) => {
+    for (const kind of KINDS) await withCopy((dataDir) => measure(kind, dataDir));
+  });
 }
 
 /** Measures the throughput and memory usage of large ranges. The client only counts bytes. */
@@ -170,34 +181,36 @@ export async function measureRevisions(bench: Bench): Promise<Row[]> {
   return [row("startup time", "ms", medianOf(started), { maxRatio: 1 })];
 }
 
-/** Defragments 1 GB offline with etcdutl, and then online with the Defragment RPC. */
 export async function measureDefragmentation(bench: Bench): Promise<Row[]> {
-  const offline = emptySamples();
-  const online = emptySamples();
-  const data = { keys: 950_000, rounds: 1, valueBytes: 1024 };
-  await withDataCopies(bench, data, async (kind, dataDir) => {
-    process.stderr.write(`defragmentation of 1 GB, ${kind} …\n`);
-    const { binaries } = bench;
-    const binary = kind === "stock" ? binaries.stockEtcd : binaries.quorateEtcd;
-    const etcdutl = join(dirname(binary), "etcdutl");
-    const startMs = performance.now();
-    const args = ["defrag", "--data-dir", join(dataDir, "data")];
-    const { status, stderr } = spawnSync(etcdutl, args, { encoding: "utf8" });
-    if (status !== 0) throw new Error(stderr);
-    offline[kind].push(performance.now() - startMs);
-    const server = await startServer({ kind, binaries, port: PORT, dataDir });
-    const startedMs = performance.now();
-    const response = await fetch(`http://${server.endpoint}/v3/maintenance/defragment`, {
-      method: "POST",
-      body: "{}",
-    });
-    if (!response.ok) throw new Error(await response.text());
-    online[kind].push(performance.now() - startedMs);
-    await server.stop();
-  });
-  const row = rowsFor("Defragmentation of 1 GB");
+  const data = { keys: 200_000, rounds: 1, valueBytes: 1024 };
+  const samplesOf = await withData(bench, data, (withCopy) =>
+    alternate(bench.rounds, (kind) => withCopy((dataDir) => defragment(bench, kind, dataDir))),
+  );
+  const row = rowsFor("Defragmentation of 200,000 keys of 1 KB");
   return [
-    row("offline duration", "ms", medianOf(offline), { maxRatio: 1.2 }),
-    row("online duration", "ms", medianOf(online), { maxRatio: 1.2 }),
+    row("online duration", "ms", samplesOf("onlineMs"), { maxRatio: 1.2 }),
+    row("offline duration", "ms", samplesOf("offlineMs"), { maxRatio: 1.2 }),
+    row("database size afterward", "MB", samplesOf("megabytes")),
   ];
+}
+
+/** Defragments offline with etcdutl, and then online with the Defragment RPC. */
+async function defragment({ binaries }: Bench, kind: ServerKind, dataDir: string) {
+  const etcdutl = join(dirname(binaryOf(kind, binaries)), "etcdutl");
+  const offlineStartMs = performance.now();
+  await capture(etcdutl, ["defrag", "--data-dir", join(dataDir, "data")]);
+  const offlineMs = performance.now() - offlineStartMs;
+  const server = await startServer({ kind, binaries, port: PORT, dataDir });
+  const post = async (method: string): Promise<unknown> => {
+    const url = `http://${server.endpoint}/v3/maintenance/${method}`;
+    const response = await fetch(url, { method: "POST", body: "{}" });
+    if (!response.ok) throw new Error(await response.text());
+    return response.json();
+  };
+  const onlineStartMs = performance.now();
+  await post("defragment");
+  const onlineMs = performance.now() - onlineStartMs;
+  const { dbSize } = (await post("status")) as { dbSize: string };
+  await server.stop();
+  return { offlineMs, onlineMs, megabytes: Number(dbSize) / 1e6 };
 }

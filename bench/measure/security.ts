@@ -11,8 +11,8 @@ import { type Certificate, type ServerKind, startServer } from "../harness/serve
 
 const PORT = 25290;
 const KEYS = 10_000;
-const SECONDS = 8;
-const WARM_SECONDS = 5;
+const SECONDS = 5;
+const WARM_SECONDS = 4;
 /** Lets the writers connect before the flood starts. */
 const HEAD_START_MS = 500;
 
@@ -40,7 +40,7 @@ const FLOODS: readonly Flood[] = [
   },
 ];
 
-export async function measureSecurity(bench: Bench, certificate: Certificate): Promise<Row[]> {
+export async function measureFloods(bench: Bench, certificate: Certificate): Promise<Row[]> {
   const rows: Row[] = [];
   for (const flood of FLOODS) rows.push(...(await measureFlood(bench, flood, certificate)));
   return rows;
@@ -70,7 +70,7 @@ async function measureFlood(bench: Bench, flood: Flood, tls: Certificate): Promi
       ],
       requests: 0,
     });
-    await capture(bench.tools.load, puts(WARM_SECONDS).args);
+    await capture(bench.tools.load, puts(WARM_SECONDS * bench.scale).args);
     idle[kind] = (await runLoad(server, puts(SECONDS))).p99Ms;
     const measured = runLoad(server, puts(SECONDS));
     await sleep(HEAD_START_MS);

@@ -1,11 +1,12 @@
 // Measures head-of-line blocking: how long the most expensive request for each RPC delays other
-// clients, on a store with a million keys. There are two metrics:
+// clients, on a large store. There are two metrics:
 //
 //   task   the longest event-loop task in CPU time, from the member's own histogram
 //   wait   the maximum latency seen by a second client that reads one key every 0.5 ms
 //
-// Both servers run on copies of the same data. Finally, a three-member cluster receives the
-// requests that take longest to apply, which must not cause a leader election.
+// Both servers run on copies of the same data. The group `stalls` finally sends a three-member
+// cluster the requests that take longest to apply, which must not cause a leader election. The
+// group `expensive-requests` measures only the wait, with the release binary and fewer keys.
 
 import { type ChildProcessByStdio, spawn } from "node:child_process";
 import { cpSync, mkdtempSync, rmSync } from "node:fs";
@@ -29,8 +30,8 @@ import { RawClient } from "../harness/raw-client.ts";
 import { type Server, type ServerKind, startServer } from "../harness/servers.ts";
 
 const PORT = 25690;
-/** Set QUORATE_STALL_KEYS=100000 for a quick run. */
-const KEYS = Number(process.env["QUORATE_STALL_KEYS"] ?? 1_000_000);
+const STALL_KEYS = 1_000_000;
+const REPORT_KEYS = 200_000;
 const VALUE_BYTES = 100;
 /** The target for the longest event-loop task. */
 const MAX_TASK_MS = 10;
@@ -47,40 +48,49 @@ interface Pause {
 type Pauses = Map<string, Partial<Record<ServerKind, Pause>>>;
 
 export async function measureStalls(bench: Bench): Promise<Row[]> {
+  const keys = STALL_KEYS * bench.scale;
+  const pauses = await measurePauses(
+    bench,
+    keys,
+    new URL("../harness/cpu-clock.ts", import.meta.url),
+  );
+  return [...rowsOf(pauses, keys), leaderRow(await termsOfCluster(bench, keys))];
+}
+
+export async function measureExpensiveRequests(bench: Bench): Promise<Row[]> {
+  const rows = rowsOf(await measurePauses(bench, REPORT_KEYS), REPORT_KEYS);
+  return rows.filter(({ baseline }) => !Number.isNaN(baseline));
+}
+
+async function measurePauses(bench: Bench, keys: number, preload?: URL): Promise<Pauses> {
   const templateDir = mkdtempSync(join(tmpdir(), "quorate-bench-stalls-"));
-  await fill(bench, templateDir);
+  await fill(bench, templateDir, keys);
   const pauses: Pauses = new Map();
+  const options = {
+    binaries: bench.binaries,
+    port: PORT,
+    flags: FLAGS,
+    ...(preload && { preload }),
+  };
   for (const kind of ["quorate", "stock"] as const) {
-    for (const heavy of requestLists(KEYS))
-      await measureCopy(bench, kind, templateDir, heavy, pauses);
+    for (const heavy of requestLists(keys)) {
+      const dataDir = `${templateDir}-${kind}`;
+      cpSync(templateDir, dataDir, { recursive: true });
+      const server = await startServer({ ...options, kind, dataDir });
+      await measure(bench, server, heavy, (name, pause) => {
+        pauses.set(name, { ...pauses.get(name), [kind]: pause });
+      });
+      await server.stop();
+      rmSync(dataDir, { recursive: true });
+    }
   }
   rmSync(templateDir, { recursive: true });
-  const terms = await termsOfCluster(bench);
-  return [...rowsOf(pauses), leaderRow(terms)];
+  return pauses;
 }
 
-async function measureCopy(
-  bench: Bench,
-  kind: ServerKind,
-  templateDir: string,
-  heavy: readonly HeavyRequest[],
-  pauses: Pauses,
-): Promise<void> {
-  const dataDir = `${templateDir}-${kind}`;
-  cpSync(templateDir, dataDir, { recursive: true });
-  const { binaries } = bench;
-  const preload = new URL("../harness/cpu-clock.ts", import.meta.url);
-  const server = await startServer({ kind, binaries, port: PORT, dataDir, flags: FLAGS, preload });
-  await measure(bench, server, heavy, (name, pause) => {
-    pauses.set(name, { ...pauses.get(name), [kind]: pause });
-  });
-  await server.stop();
-  rmSync(dataDir, { recursive: true });
-}
-
-function rowsOf(pauses: Pauses): Row[] {
+function rowsOf(pauses: Pauses, keys: number): Row[] {
   return [...pauses].flatMap(([name, { stock, quorate }]) => {
-    const row = rowsFor(`${name} (${KEYS.toLocaleString("en")} keys)`);
+    const row = rowsFor(`${name} (${keys.toLocaleString("en")} keys)`);
     const waitMs = { stock: stock?.waitMs ?? Number.NaN, quorate: quorate!.waitMs };
     const taskMs = { stock: Number.NaN, quorate: quorate!.taskMs };
     return [
@@ -100,8 +110,8 @@ function leaderRow({ before, after }: Terms): Row {
   );
 }
 
-async function fill(bench: Bench, dataDir: string): Promise<void> {
-  process.stderr.write(`filling a store with ${KEYS} keys …\n`);
+async function fill(bench: Bench, dataDir: string, keys: number): Promise<void> {
+  process.stderr.write(`filling a store with ${keys} keys …\n`);
   const { binaries } = bench;
   const server = await startServer({
     kind: "quorate",
@@ -110,16 +120,16 @@ async function fill(bench: Bench, dataDir: string): Promise<void> {
     dataDir,
     flags: FLAGS,
   });
-  await fillAt(bench, server.endpoint);
+  await fillAt(bench, server.endpoint, keys);
   await server.stop();
 }
 
-async function fillAt(bench: Bench, endpoint: string): Promise<void> {
+async function fillAt(bench: Bench, endpoint: string, keys: number): Promise<void> {
   const client = new RawClient(endpoint);
   const grant = encodeLeaseGrantRequest({ id: LEASE, ttl: 100_000 });
   await client.call(Paths.Lease.LeaseGrant, grant);
   client.close();
-  const loadFlags = [`--keys=${KEYS}`, `--val-size=${VALUE_BYTES}`, `--lease=${LEASE}`];
+  const loadFlags = [`--keys=${keys}`, `--val-size=${VALUE_BYTES}`, `--lease=${LEASE}`];
   const target = [`--endpoint=${endpoint}`, "--clients=10", "--conns=10"];
   await capture(bench.tools.load, ["fill", ...target, ...loadFlags]);
 }
@@ -130,12 +140,12 @@ interface Terms {
 }
 
 /** Sends a cluster the requests that take longest to apply. Returns the term before and after. */
-async function termsOfCluster(bench: Bench): Promise<Terms> {
-  process.stderr.write(`filling three members with ${KEYS} keys …\n`);
+async function termsOfCluster(bench: Bench, keys: number): Promise<Terms> {
+  process.stderr.write(`filling three members with ${keys} keys …\n`);
   const cluster = await BenchCluster.start("quorate", bench.binaries, { flags: FLAGS });
   const at = await cluster.leaderIndex();
   const endpoint = cluster.endpoints[at]!;
-  await fillAt(bench, endpoint);
+  await fillAt(bench, endpoint, keys);
   const { term: before } = await cluster.status(at);
   const client = new RawClient(endpoint);
   for (const { name, run } of slowestToApply()) {

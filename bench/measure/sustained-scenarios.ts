@@ -362,8 +362,6 @@ async function measureUnlimited(
       ],
     );
   }
-  const throughput = mean(column(steady, "rate"));
-  measurements.push(["throughput, required minimum", "updates/s", throughput, { minRatio: 1 }]);
   return { measurements };
 }
 

@@ -3,7 +3,7 @@
 // up while it runs. sustained-scenarios.ts has the scenarios.
 //
 // A full run takes hours. Therefore scenarios share a loaded cluster where that is fair, each
-// result is saved immediately, and an error ends only the scenario in which it occurs.
+// verdict is printed immediately, and an error ends only the scenario in which it occurs.
 
 import { mkdtempSync, statfsSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -37,12 +37,38 @@ interface Selection {
   readonly settings: Omit<Settings, "seconds">;
 }
 
-/** Yields the rows of each scenario when it ends. Sets the exit code if a scenario fails. */
-export async function* measureSustained(
+/** The group `overload` is the scenario `unlimited-1` with less data and shorter periods. */
+const OVERLOAD = { scale: 0.2, periodSeconds: 10, seconds: 60 };
+
+export async function measureOverload(bench: Bench, certificate: Certificate): Promise<Row[]> {
+  const { scale, periodSeconds, seconds } = bench.scale < 1 ? SMALL : OVERLOAD;
+  const selection: Selection = {
+    scenario: SUSTAINED_SCENARIOS.find(({ name }) => name === "unlimited-1")!,
+    seconds: { stock: seconds, quorate: seconds },
+    settings: { scale, periodSeconds, lists: "paged Range" },
+  };
+  const clusters = new Clusters(bench, certificate);
+  try {
+    const stock = await clusters.measure("stock", selection);
+    const quorate = await clusters.measure("quorate", selection);
+    const objects = (OBJECTS * scale).toLocaleString("en");
+    const workload = `Unlimited updates of ${objects} objects for ${seconds} s`;
+    // A run this short says nothing about growth, which only Quorate's rows describe.
+    return toRows(selection, quorate, stock)
+      .filter(({ baseline }) => !Number.isNaN(baseline))
+      .map((row) => ({ ...row, workload }));
+  } finally {
+    await clusters.close();
+  }
+}
+
+/** Sets the exit code if a scenario fails. */
+export async function measureSustained(
   bench: Bench,
-  args: readonly string[],
   certificate: Certificate,
-): AsyncGenerator<(Row & { group: string })[]> {
+  args: readonly string[],
+): Promise<Row[]> {
+  const results: Row[] = [];
   const selections = parseSelections(args);
   const clusters = new Clusters(bench, certificate);
   try {
@@ -65,8 +91,9 @@ export async function* measureSustained(
       if (quorate === undefined) continue;
       const rows = toRows(selection, quorate, stock);
       printVerdict(name, rows);
-      yield rows.map((row) => ({ ...row, group: `sustained ${name}` }));
+      results.push(...rows);
     }
+    return results;
   } finally {
     await clusters.close();
   }

@@ -20,7 +20,7 @@ const STREAMS = 1_000;
 /** Time for the servers to return freed memory to the OS. */
 const SETTLE_MS = 10_000;
 
-export async function measureWatch(bench: Bench): Promise<Row[]> {
+export async function measureWatchers(bench: Bench): Promise<Row[]> {
   return [...(await measureBehind(bench)), ...(await measureIdle(bench))];
 }
 
