@@ -66,6 +66,9 @@ async function runSmallerJobs(): Promise<void> {
 async function runCpuBoundJobs(): Promise<void> {
   // The Go build goes first, because the compatibility tests wait for it.
   await stockBuilt;
+  // It reuses the modules and the compiled packages of that build.
+  if (isSelected("compat"))
+    await background("go-vet", "GOGC=400 node --import ./tools/register.js tools/vet.ts");
   if (!isSelected("static")) return;
   await Promise.all([
     background("lint", "npm run lint"),

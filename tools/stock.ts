@@ -21,6 +21,17 @@ import { run } from "./run.ts";
 
 const MODULES = join(ROOT, "test", "compat");
 
+/**
+ * Like etcd's releases, we omit cgo and debug symbols, which also saves time. Commands that use the
+ * same settings share Go's build cache.
+ */
+export const GO_FLAGS: readonly string[] = [
+  "-mod=readonly",
+  "-buildvcs=false",
+  "-gcflags=all=-dwarf=false",
+];
+export const GO_ENV: NodeJS.ProcessEnv = { ...process.env, GOWORK: "off", CGO_ENABLED: "0" };
+
 type StockSet =
   | "3.7"
   | "3.6"
@@ -149,16 +160,21 @@ export function stockBinaries(set: StockSet): Record<string, string> {
   const settings = Object.entries(variables).map(([name, value]) => `-X ${name}=${value}`);
   if (testTags !== undefined) settings.push(version);
   const ldflags = ["-ldflags=-s -w", ...settings].join(" ");
-  // Like etcd's releases, omit cgo and debug symbols, which also saves time.
-  const flags = ["-mod=readonly", "-buildvcs=false", "-gcflags=all=-dwarf=false", ldflags];
   try {
     // One command for all packages lets Go compile them in parallel.
     run(
       "go",
-      [...command, ...flags, "-o", `${partial}/`, ...missing.map((name) => packages[name]!)],
+      [
+        ...command,
+        ...GO_FLAGS,
+        ldflags,
+        "-o",
+        `${partial}/`,
+        ...missing.map((name) => packages[name]!),
+      ],
       {
         cwd: join(MODULES, folder),
-        env: { ...process.env, GOWORK: "off", CGO_ENABLED: "0" },
+        env: GO_ENV,
       },
     );
     for (const name of missing) {

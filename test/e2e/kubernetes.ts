@@ -13,6 +13,7 @@ import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { createInterface } from "node:readline";
+import { run } from "../../tools/run.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
 import { freePort } from "../support/ports.ts";
 import { findRoot } from "../support/repository.ts";
@@ -36,6 +37,8 @@ const MIN_PASSED = 220;
 /** Some installations of Go default to "local", which rejects a module that needs a newer Go. */
 const GO_ENV = { ...process.env, GOTOOLCHAIN: "auto" };
 
+const TEST_SERVER = "pkg/storage/etcd3/testserver/test_server.go";
+
 /** Copies the module out of Go's read-only cache, and replaces its test server with ours. */
 function copyModule(folder: string): void {
   const compatDir = join(findRoot(), "test/compat/kubernetes");
@@ -44,15 +47,13 @@ function copyModule(folder: string): void {
   cpSync((JSON.parse(stdout) as { Dir: string }).Dir, folder, { recursive: true });
   // The copies keep the cache's read-only mode.
   spawnSync("chmod", ["-R", "u+w", folder]);
-  copyFileSync(
-    join(compatDir, "server.go"),
-    join(folder, "pkg/storage/etcd3/testserver/test_server.go"),
-  );
+  copyFileSync(join(compatDir, "server.go"), join(folder, TEST_SERVER));
 }
 
 async function main(): Promise<void> {
   const folder = mkdtempSync(join(tmpdir(), "quorate-kubernetes-"));
   copyModule(folder);
+  run("go", ["vet", "-mod=mod", TEST_SERVER], { cwd: folder, env: GO_ENV });
   const packages = PACKAGES.map((name) => `./pkg/storage/${name}`);
   const pattern = process.argv[3] ?? ".";
   // Each connection receives one free port, so that the Go tests share the other tests' allocator.
