@@ -17,6 +17,11 @@ const LINTERS = new Map([
     "types",
     `oxlint --type-aware --config tools/lint/oxlint.json --ignore-pattern '*.test.ts' ${SOURCES}`,
   ],
+  [
+    "promises",
+    `oxlint --type-aware --config tools/lint/oxlint-tests.json ${SOURCES} test bench tools`,
+  ],
+  ["scripts", "tsc -p tools/lint/tsconfig.scripts.json"],
   ["typed", "node tools/lint/typed.js"],
   ["unused", "knip"],
   ["self-test", "node --import ./tools/register.js tools/lint/self-test.ts"],

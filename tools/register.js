@@ -41,5 +41,6 @@ if (!Object.entries(readJson("package-lock.json").packages).every(isInstalled)) 
 process.setSourceMapsEnabled(true);
 const hooks = new URL("typescript-hooks.js", import.meta.url);
 // Synchronous hooks (Node.js 22.15 and later) avoid the cost of a loader thread.
-if (module.registerHooks) module.registerHooks(await import(hooks));
+const { registerHooks } = /** @type {{ registerHooks?: (hooks: object) => void }} */ (module);
+if (registerHooks) registerHooks(await import(hooks.href));
 else module.register(hooks);

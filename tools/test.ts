@@ -233,5 +233,5 @@ function watchTests(): void {
   }
   process.on("exit", abort);
   for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"]) process.on(signal, () => process.exit());
-  restart();
+  void restart();
 }

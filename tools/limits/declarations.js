@@ -68,6 +68,7 @@ export function findDeclarations(source) {
 }
 
 export function makeLimitsVariable(source, file) {
+  /** @type {Array<Record<string, any>>} */
   const variables = findDeclarations(source).filter(({ kind }) => kind !== "fixed");
   for (const { 1: name, 2: expression, index: offset } of source.matchAll(SCRATCH_ARRAY)) {
     // Only scratch arrays are replaced. A table, whose name is in capitals, would lose its content.

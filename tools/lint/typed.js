@@ -25,10 +25,15 @@ const paths = fileNames.filter((path) => CHECKED.test(relative(".", path)));
 const program = ts.createProgram(paths, options);
 const checker = program.getTypeChecker();
 
+/** @returns {readonly any[]} */
+function typeArgumentsOf(type) {
+  return checker.getTypeArguments(type);
+}
+
 function isTask(expression) {
   const type = checker.getTypeAtLocation(expression).getNonNullableType();
   if (type.symbol?.name !== "Generator") return false;
-  return checker.getTypeArguments(type)[0]?.symbol?.name === "Wait";
+  return typeArgumentsOf(type)[0]?.symbol?.name === "Wait";
 }
 
 /** Reports whether nothing can use the value of `call`. */
@@ -50,9 +55,11 @@ function isInFinally(node) {
 function isFloodable(node) {
   if (!SERVING.test(relative(".", node.getSourceFile().fileName))) return false;
   if (!["Map", "Set"].includes(node.expression.getText())) return false;
-  const [key] = checker.getTypeArguments(checker.getTypeAtLocation(node));
+  const [key] = typeArgumentsOf(checker.getTypeAtLocation(node));
   // `new Map()` without type arguments takes them from its context.
-  const context = checker.getContextualType(node)?.getNonNullableType();
+  const context = /** @type {ts.TypeReference | undefined} */ (
+    checker.getContextualType(node)?.getNonNullableType()
+  );
   const keyType = (key.flags & ts.TypeFlags.Any && context?.typeArguments?.[0]) || key;
   const types = keyType.isUnion() ? keyType.types : [keyType];
   const floodable = ts.TypeFlags.String | ts.TypeFlags.BigInt | ts.TypeFlags.Any;

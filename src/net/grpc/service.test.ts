@@ -250,7 +250,7 @@ test("malformed timeouts are rejected, and calls fail when their timeout expires
   const held = target.held.length;
   let isDone = false;
   const pending = call({ path, headers: { "grpc-timeout": "5S" }, chunks });
-  pending.then(() => {
+  void pending.then(() => {
     isDone = true;
   });
   await target.until(() => target.held.length > held);

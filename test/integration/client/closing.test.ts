@@ -16,7 +16,7 @@ before(async () => {
   observer = await connect(cluster.endpoints);
 });
 after(async () => {
-  observer.close();
+  void observer.close();
   await cluster.stop();
 });
 
@@ -28,7 +28,7 @@ async function revokeLeaseOf(key: string): Promise<void> {
 
 test("calls on a closed client fail with a definite outcome", async () => {
   const etcd = await connect(cluster.endpoints);
-  etcd.close();
+  void etcd.close();
   for (const call of [() => etcd.put("a", "1"), () => etcd.get("a"), () => etcd.lock("a")]) {
     await assert.rejects(call, (error: EtcdError) => {
       assert.ok(error instanceof EtcdError);
@@ -56,7 +56,7 @@ test("watch and observe loops end without an error when the client is closed", a
   await watching.started;
   await etcd.put("loops/a", "1");
   await until(() => seen.length === 1);
-  etcd.close();
+  void etcd.close();
   await Promise.all(loops);
   assert.deepEqual(seen, ["loops/a"]);
 });
@@ -135,7 +135,7 @@ test("a callback that stops on its signal releases the lock during close", async
 test("a lock's signal aborts as soon as the client is closed", async () => {
   const etcd = await connect(cluster.endpoints);
   const { signal } = await etcd.lock("closed", { ttlSeconds: 3600 });
-  etcd.close();
+  void etcd.close();
   await until(() => signal.aborted, atIntervals);
   assert.equal(signal.reason.code, "LockLost");
 });
@@ -153,7 +153,7 @@ test("a registration stops re-registering after the client's signal aborts", asy
   // A retry loop would spin during this round trip.
   assert.equal(await observer.get("aborted"), undefined);
   assert.equal(lost, 1);
-  etcd.close();
+  void etcd.close();
 });
 
 test("watch and observe loops throw their signal's reason", async () => {

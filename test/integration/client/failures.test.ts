@@ -16,7 +16,7 @@ before(async () => {
   etcd = await connect(cluster.endpoints);
 });
 after(async () => {
-  etcd.close();
+  void etcd.close();
   await cluster.stop();
 });
 

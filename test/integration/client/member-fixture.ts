@@ -34,7 +34,7 @@ class MemberFixture {
   }
 
   async stop(): Promise<void> {
-    this.etcd.close();
+    void this.etcd.close();
     await this.#process.stop();
     rmSync(this.#root, { recursive: true, force: true });
   }

@@ -186,26 +186,26 @@ export class OutageFixture {
     await etcd.put("count", "0");
     void this.#tick();
     for (let n = 0; n < 6; n++) {
-      this.#follow("watch", etcd.watch("ticks/"));
-      this.#repeat("lock", WORK_MS, () => etcd.lock("lock", () => sleep(WORK_MS)));
+      void this.#follow("watch", etcd.watch("ticks/"));
+      void this.#repeat("lock", WORK_MS, () => etcd.lock("lock", () => sleep(WORK_MS)));
     }
     // Calls are balanced round-robin, so use many mirrors to cover every member.
     for (let n = 0; n < 12; n++) this.#mirror(await etcd.mirror("ticks/"));
     let terms = 0;
     const election = etcd.election("election");
     for (let n = 0; n < 2; n++) {
-      this.#repeat("lead", WORK_MS, () => election.lead(`${terms++}`, () => sleep(WORK_MS)));
+      void this.#repeat("lead", WORK_MS, () => election.lead(`${terms++}`, () => sleep(WORK_MS)));
     }
-    this.#follow("observe", election.observe());
+    void this.#follow("observe", election.observe());
     await etcd.register("registered", "here", { ttlSeconds: 6 });
-    this.#repeat("registration", WORK_MS, async () => {
+    void this.#repeat("registration", WORK_MS, async () => {
       const found = await this.#directly((item) => item.get("registered"));
       if (found !== "here") throw new Error("absent");
     });
-    this.#repeat("get", WORK_MS, () => etcd.get("ticks/t"));
-    this.#repeat("list", WORK_MS, () => etcd.list("ticks/").toArray());
-    this.#repeat("put", WORK_MS, () => etcd.put("mine", "x"));
-    this.#repeat("transaction", WORK_MS, () =>
+    void this.#repeat("get", WORK_MS, () => etcd.get("ticks/t"));
+    void this.#repeat("list", WORK_MS, () => etcd.list("ticks/").toArray());
+    void this.#repeat("put", WORK_MS, () => etcd.put("mine", "x"));
+    void this.#repeat("transaction", WORK_MS, () =>
       etcd.transaction(async (tx) => tx.put("count", `${Number(await tx.get("count")) + 1}`)),
     );
     await this.untilAllProgress();

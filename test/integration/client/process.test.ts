@@ -208,5 +208,5 @@ test("events report when members connect and disconnect", async () => {
   });
   await member.kill();
   assert.equal(await gone, member.endpoint);
-  etcd.close();
+  void etcd.close();
 });

@@ -60,7 +60,10 @@ function injectAndWait(cluster: TestCluster, seconds: number, fault: () => void)
 }
 
 /** Returns a fault that kills `members` and then lets `seconds` pass. */
-function killAndWait(seconds: number, ...members: readonly number[]): Condition["inject"] {
+function killAndWait(
+  seconds: number,
+  ...members: readonly number[]
+): (cluster: TestCluster) => void {
   return (cluster) =>
     injectAndWait(cluster, seconds, () => {
       for (const node of members) cluster.kill(node);

@@ -57,7 +57,7 @@ export class TestServer {
   async close(): Promise<void> {
     const done = this.server.close(0);
     let isDone = false;
-    done.then(() => {
+    void done.then(() => {
       isDone = true;
     });
     await this.until(() => {
