@@ -1,5 +1,5 @@
 // Entry point of `npm run bench`, whose arguments README.md describes. Builds etcd, the release
-// binaries and the load generators, and runs groups of benchmarks against both servers on this host.
+// binaries and the load generators, and runs groups of benchmarks against both servers.
 
 import { execFileSync, fork, spawnSync } from "node:child_process";
 import { once } from "node:events";

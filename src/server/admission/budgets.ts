@@ -97,9 +97,9 @@ export interface DiskBudgets {
 }
 
 /**
- * Reports whether two results of `Disk.spacePool` prove that the WAL and the database do not compete
- * for space. Assuming that they do only lowers the headroom, whereas the opposite error would promise
- * the same bytes to both.
+ * Reports whether two results of `Disk.spacePool` prove that the WAL and the database do not
+ * compete for space. Assuming that they do only lowers the headroom, whereas the opposite error
+ * would promise the same bytes to both.
  */
 export function haveSeparateSpace(walPool: string | undefined, pool: string | undefined): boolean {
   return walPool !== undefined && pool !== undefined && walPool !== pool;
