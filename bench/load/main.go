@@ -11,6 +11,8 @@
 //	paced    open-loop puts through one client of all endpoints (paced.go)
 //	renew    keep --total leases alive from one client (renew.go)
 //	connect  open --rate TLS connections per second (connect.go)
+//	usage    run a command, and report its CPU time and peak RSS (usage.go)
+//	application  use the client library as an application would (application.go)
 //	idle, behind, replay, expire     watch and lease workloads (watch.go)
 //	enable-auth, login, login-flood  authentication workloads (login.go)
 //	kube-update, kube-create, kube-list  the traffic of Kubernetes API servers (kubernetes.go)
@@ -59,12 +61,17 @@ var (
 	key      = flag.String("key", "", "client key file")
 	user     = flag.String("user", "", "name:password")
 	lease    = flag.Int64("lease", 0, "fill: ID of the lease to attach the keys to")
+	revision = flag.Int64("revision", 0, "application: the revision at which a watch starts")
 	scatter  = flag.Bool("scatter", false, "fill: write the keys in random order, in 50 directories")
 	pids     = flag.String("pids", "", "kube-*: comma-separated server processes whose CPU time is reported")
 )
 
 func main() {
 	kind := os.Args[1]
+	if kind == "usage" {
+		usage(os.Args[2:])
+		return
+	}
 	os.Args = append(os.Args[:1], os.Args[2:]...)
 	flag.Parse()
 	if kind == "connect" {
@@ -88,6 +95,9 @@ func main() {
 	connections := dial(config, endpoints)
 	value := strings.Repeat("v", *valSize)
 	switch kind {
+	case "application":
+		application(connections[0], flag.Arg(0), *revision)
+		return
 	case "idle":
 		idle(connections, *streams, *total)
 		return
