@@ -14,10 +14,12 @@ import { onProxyReady, processHost, StopSignals } from "../../daemon/process.ts"
 import { tuneForSmallCpu } from "../../daemon/small-cpu.ts";
 import { fatalErrorText } from "../../daemon/telemetry/fatal-error.ts";
 import { createLogger } from "../../daemon/telemetry/logger.ts";
+import { preventExitDeadlock } from "../../io/garbage-collector.ts";
 import { setProgrammingErrorHandler } from "../../io/task.ts";
 
 /** Starts the member. Resolves when it serves clients. */
 export async function main(): Promise<void> {
+  preventExitDeadlock();
   const signals = new StopSignals();
   try {
     await run(signals);

@@ -5,6 +5,7 @@ import { recoverNonUtf8Arguments } from "../../cli/raw-arguments.ts";
 import { redactSecrets } from "../../cli/redact.ts";
 import type { CallEngine } from "../../client/rpc/call-engine.ts";
 import type { ClientOptions } from "../../client/rpc/dial.ts";
+import { preventExitDeadlock } from "../../io/garbage-collector.ts";
 import { monotonicMs } from "../../io/system-clock.ts";
 import { processConsole } from "../common/console.ts";
 import { commandTree } from "./root.ts";
@@ -28,6 +29,7 @@ async function open(options: ClientOptions): Promise<CallEngine> {
 
 /** Runs this process's command line, then exits. */
 export async function main(): Promise<void> {
+  preventExitDeadlock();
   const interrupts = new Interrupts();
   const deps: CtlDeps = {
     console: processConsole(),
