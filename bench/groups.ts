@@ -16,6 +16,7 @@ import {
   measureNewCluster,
 } from "./measure/cold.ts";
 import { measureContention } from "./measure/contention.ts";
+import { measureFeatures } from "./measure/features.ts";
 import { measureIdle } from "./measure/idle.ts";
 import { measureKubernetes } from "./measure/kubernetes.ts";
 import { measureKubernetesMix } from "./measure/kubernetes-mix.ts";
@@ -61,6 +62,12 @@ const scenarios = (name: string): Group => ({
   measure: (bench, certificate) => measureScenarios(bench, name, certificate),
 });
 
+/** The arguments after "features" are patterns. Without any, all features match. */
+function featureFilter(args: readonly string[]): RegExp {
+  const patterns = args.slice(args.indexOf("features") + 1 || args.length);
+  return new RegExp(patterns.filter((arg) => !arg.startsWith("--")).join("|"));
+}
+
 /** In the order in which they run, which is also the order of the rows in RESULTS.md. */
 export const GROUPS: readonly Group[] = [
   { name: "idle", measure: measureIdle, usualSeconds: 130 },
@@ -82,6 +89,12 @@ export const GROUPS: readonly Group[] = [
   { name: "floods", measure: measureFloods, usualSeconds: 60 },
   { name: "expensive-requests", measure: measureExpensiveRequests, usualSeconds: 70 },
   { name: "overload", measure: measureOverload, usualSeconds: 140 },
+  {
+    name: "features",
+    measure: (bench, _, args) => measureFeatures(bench, featureFilter(args)),
+    rounds: 3,
+    usualSeconds: 600,
+  },
 
   ...["tls", "auth", "watch-latency", "keep-alive"].map(scenarios),
   { name: "watchers", measure: measureWatchers },

@@ -11,13 +11,7 @@ import { ETCD_VERSION } from "../src/base/etcd-version.ts";
 import { ROOT, TYPESCRIPT_ARGS } from "../tools/paths.ts";
 import { hostArchitecture, runtimeFile } from "../tools/release/binaries.ts";
 import { stockBinaries } from "../tools/stock.ts";
-import {
-  overloadedServers,
-  readResults,
-  renderMissedTargets,
-  renderTable,
-  writeReport,
-} from "./analysis/report.ts";
+import { overloadedServers, readResults, renderGroup, writeReport } from "./analysis/report.ts";
 import { type Results, replaceGroup } from "./analysis/results.ts";
 import type { Row } from "./analysis/rows.ts";
 import { GROUPS, type Group, type GroupRequest, REPORT_GROUPS } from "./groups.ts";
@@ -81,8 +75,7 @@ async function main(): Promise<void> {
     const request = { name, bench, certificate, args: [...positionals, ...switches] };
     const timeoutMs = results && TIMEOUT_FACTOR * 1000 * group.usualSeconds!;
     const { rows, isComplete } = await runGroup(request, timeoutMs);
-    if (rows.length > 0)
-      process.stdout.write(`\n${renderTable(rows)}${renderMissedTargets(rows)}\n`);
+    if (rows.length > 0) process.stdout.write(`\n${renderGroup(rows)}\n`);
     // Saved after each group, so that an interrupted run keeps its results.
     if (results && isComplete) {
       results = replaceGroup(results, name, rows, REPORT_GROUPS);
@@ -134,8 +127,12 @@ function resultsToUpdate(): Results | undefined {
 
 /** Returns the groups that the arguments name, or else those in `defaultNames`. */
 function selectGroups(defaultNames: readonly string[]): Group[] {
-  // The arguments after "sustained" are its scenarios.
-  const named = positionals.slice(0, positionals.indexOf("sustained") + 1 || undefined);
+  // The arguments after these groups select their scenarios or features.
+  const last = positionals.findIndex((name) => name === "sustained" || name === "features");
+  const named = positionals.slice(0, last + 1 || undefined);
+  if (options.repeat && named.length < positionals.length) {
+    throw new Error("--repeat measures whole groups, and features must be named last");
+  }
   const known = options.repeat ? REPORT_GROUPS : GROUPS;
   return (named.length > 0 ? named : defaultNames).map((name) => {
     const group = known.find((group) => group.name === name);

@@ -1,6 +1,7 @@
 // Generates the tables in RESULTS.md and charts/summary.svg from results.tsv.
 
 import { readFileSync, writeFileSync } from "node:fs";
+import { isFeatureRow, renderFeatureTable } from "./feature-table.ts";
 import { formatResults, parseResults, type Results, type StoredRow } from "./results.ts";
 import { formatValue, type Row, SHORTFALL } from "./rows.ts";
 
@@ -78,12 +79,13 @@ export function writeReport(results: Results): void {
 /** Returns the contents of the generated files, by path relative to bench/. */
 export function generateFiles(): Map<string, string> {
   const results = readResults();
-  const rows = results.rows.filter(({ baseline }) => !Number.isNaN(baseline));
+  const rows = results.rows.filter((row) => !Number.isNaN(row.baseline) && !isFeatureRow(row));
   const summary = selectSummary(rows);
   const tabled = Object.values(TABLES).flat();
   const sections: [name: string, text: string][] = [
     ["run", describeRun(results)],
     ["summary", renderTable(summary)],
+    ["features", renderFeatureTable(results.rows)],
     ["other", renderTable(selectRows(rows.filter(({ group }) => !tabled.includes(group))))],
   ];
   for (const [name, groups] of Object.entries(TABLES)) {
@@ -146,6 +148,13 @@ const ratioCell = (row: Row): string =>
   isBehind(row) ? `**${formatRatio(row)} (behind)**` : formatRatio(row);
 const markdownTable = (lines: readonly string[][]): string =>
   lines.map((cells) => `| ${cells.join(" | ")} |\n`).join("");
+
+/** Renders the rows of one group for the terminal. */
+export function renderGroup(rows: readonly Row[]): string {
+  const others = rows.filter((row) => !isFeatureRow(row));
+  const features = others.length < rows.length ? `${renderFeatureTable(rows)}\n` : "";
+  return features + (others.length > 0 ? renderTable(others) : "") + renderMissedTargets(others);
+}
 
 export function renderTable(rows: readonly Row[]): string {
   if (rows.length === 0) return "No results.\n";

@@ -13,7 +13,7 @@ import { buildSync } from "esbuild";
 import { SMALLEST_KEY } from "../../src/client/rpc/key-range.ts";
 import { FEATURE_METRICS, featureWorkload } from "../analysis/feature-table.ts";
 import { type Bench, type Row, rowsFor } from "../analysis/rows.ts";
-import { median } from "../harness/loads.ts";
+import { alternate, median, type SamplesOf } from "../harness/loads.ts";
 import { KINDS, type ServerKind, withBothServers } from "../harness/servers.ts";
 import type { Context, Dataset, Feature, ServerFeature, ToolFeature } from "./features/feature.ts";
 import { DELETIONS, QUEUE, VERSIONS, WRITES } from "./features/history.ts";
@@ -37,7 +37,6 @@ const DATASETS = [
 
 const SCALE = 10;
 const MAX_GROWTH = 12;
-const ROUNDS = 3;
 /** V8 optimizes the code that it has seen running. Go needs no warm-up. */
 const WARM_UP_MS = 400;
 /** A round repeats a shorter feature, so that a single timer or collection does not decide it. */
@@ -56,10 +55,11 @@ const STARTUP: Record<ToolFeature["via"], (side: Side) => Promise<Usage>> = {
   "client library": (side) => side.application("get", "missing", 1),
 };
 
-type Samples = Record<ServerKind, Usage[]>;
+type Samples = SamplesOf<Usage>;
+const NOT_MEASURED: Usage = { cpuMs: Number.NaN, peakBytes: Number.NaN };
 
 /** `filter` selects features by their interface and name, as the table shows them. */
-export async function measureFeatures(bench: Bench, filter: RegExp = /./): Promise<Row[]> {
+export async function measureFeatures(bench: Bench, filter: RegExp): Promise<Row[]> {
   const directory = mkdtempSync(join(tmpdir(), "quorate-bench-application-"));
   const outfile = join(directory, "application.mjs");
   const entryPoints = [fileURLToPath(new URL("features/application.ts", import.meta.url))];
@@ -75,11 +75,14 @@ export async function measureFeatures(bench: Bench, filter: RegExp = /./): Promi
         for (const feature of features) {
           if (!("command" in feature) || startups.has(feature.via)) continue;
           const run = (kind: ServerKind) => STARTUP[feature.via](sides[kind]);
-          startups.set(feature.via, await alternate(KINDS, STARTUP_RUNS, run));
+          startups.set(feature.via, await alternate(STARTUP_RUNS, run));
         }
         const selected = { ...dataset, features };
-        const large = await measureDataset(sides, selected, SCALE * dataset.size);
-        const small = await measureDataset(sides, selected, dataset.size);
+        const large = await measureDataset(sides, selected, {
+          ...bench,
+          size: SCALE * dataset.size,
+        });
+        const small = await measureDataset(sides, selected, { ...bench, size: dataset.size });
         for (const [index, feature] of features.entries()) {
           const samples = { small: small[index]!, large: large[index]! };
           rows.push(...rowsOf(workloadOf(feature, dataset), samples, startups.get(feature.via)));
@@ -91,7 +94,7 @@ export async function measureFeatures(bench: Bench, filter: RegExp = /./): Promi
   }
   for (const [tool, samples] of startups) {
     const row = rowsFor(`Startup of ${tool}`);
-    rows.push(row("CPU time", "ms", (kind) => samples[kind].map(({ cpuMs }) => cpuMs)));
+    rows.push(row("CPU time", "ms", samples("cpuMs")));
   }
   return rows;
 }
@@ -105,16 +108,14 @@ function rowsOf(
   { small, large }: Record<"small" | "large", Samples>,
   startup: Samples | undefined,
 ): Row[] {
-  const cpuOf = (samples: Samples, kind: ServerKind) => samples[kind].map(({ cpuMs }) => cpuMs);
   const netCpu = (samples: Samples) => (kind: ServerKind) => {
-    if (samples[kind].length === 0) return Number.NaN;
-    const startupMs = startup === undefined ? 0 : median(cpuOf(startup, kind));
-    return cpuOf(samples, kind).map((cpuMs) => Math.max(0, cpuMs - startupMs));
+    const startupMs = startup === undefined ? 0 : median(startup("cpuMs")[kind]);
+    return samples("cpuMs")[kind].map((cpuMs) => Math.max(0, cpuMs - startupMs));
   };
   // The growth includes a tool's startup, because what remains without it can be mere noise.
-  const growth = (kind: ServerKind) => median(cpuOf(large, kind)) / median(cpuOf(small, kind));
-  const peak = (kind: ServerKind) => median(large[kind].map(({ peakBytes }) => peakBytes / 1e6));
-  const target = large.stock.length === 0 ? {} : { maxRatio: 1 };
+  const growth = (kind: ServerKind) => median(large("cpuMs")[kind]) / median(small("cpuMs")[kind]);
+  const peak = (kind: ServerKind) => median(large("peakBytes")[kind]) / 1e6;
+  const target = Number.isNaN(peak("stock")) ? {} : { maxRatio: 1 };
   const row = rowsFor(workload);
   return [
     row(FEATURE_METRICS.small, "ms", netCpu(small), target),
@@ -128,7 +129,7 @@ function rowsOf(
 async function measureDataset(
   sides: Record<ServerKind, Side>,
   dataset: Dataset,
-  size: number,
+  { size, rounds }: { size: number; rounds: number },
 ): Promise<Samples[]> {
   const contexts = {} as Record<ServerKind, Context>;
   const cleanups = [];
@@ -142,12 +143,14 @@ async function measureDataset(
   const results: Samples[] = [];
   for (const feature of dataset.features) {
     process.stderr.write(`${featureWorkload(feature.via, feature.name, size)} …\n`);
-    const run = (kind: ServerKind, minMs = MIN_ROUND_MS): Promise<Usage> =>
-      "command" in feature
-        ? measureTool(feature, contexts[kind])
-        : measureServer(feature, contexts[kind], minMs);
+    const run = async (kind: ServerKind, minMs = MIN_ROUND_MS): Promise<Usage> => {
+      if (kind === "stock" && feature.isQuorateOnly) return NOT_MEASURED;
+      if ("run" in feature) return measureServer(feature, contexts[kind], minMs);
+      await feature.prepare?.(contexts[kind]);
+      return feature.command(contexts[kind]);
+    };
     if ("run" in feature) await run("quorate", WARM_UP_MS);
-    results.push(await alternate(feature.isQuorateOnly ? ["quorate"] : KINDS, ROUNDS, run));
+    results.push(await alternate(rounds, run));
   }
   if (size === dataset.size) return results;
   for (const cleanup of cleanups) await cleanup?.();
@@ -158,23 +161,6 @@ async function measureDataset(
     await client.maintenance.defragment();
   }
   return results;
-}
-
-async function alternate(
-  kinds: readonly ServerKind[],
-  rounds: number,
-  run: (kind: ServerKind) => Promise<Usage>,
-): Promise<Samples> {
-  const samples: Samples = { stock: [], quorate: [] };
-  for (let round = 0; round < rounds; round++) {
-    for (const kind of kinds) samples[kind].push(await run(kind));
-  }
-  return samples;
-}
-
-async function measureTool(feature: ToolFeature, context: Context): Promise<Usage> {
-  await feature.prepare?.(context);
-  return feature.command(context);
 }
 
 /** Repeats a feature for at least `minMs`, and returns the mean of its CPU time. */

@@ -1,4 +1,4 @@
-// One side of the comparison: a member of etcd or of Quorate, with that product's proxies and tools.
+// One side of the comparison: a member of etcd or Quorate, with that product's proxies and tools.
 
 import { spawn } from "node:child_process";
 import { once } from "node:events";
