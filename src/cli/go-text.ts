@@ -2,7 +2,7 @@
 // packages do. These formats appear in etcd's flags, error messages and output, which must stay
 // byte-compatible.
 
-import { bytesOf, utf8SequenceLength } from "../base/byte-text.ts";
+import { bytesOf, byteText, utf8SequenceLength } from "../base/byte-text.ts";
 import { codeOfEscapeLetter, namedEscape } from "../base/go-strings.ts";
 
 /** Thrown by the parsers below. `message` matches the corresponding Go error. */
@@ -11,6 +11,9 @@ export class ParseError extends Error {
 }
 
 const BACKSLASH = 92;
+const DOUBLE_QUOTE = 34;
+const LETTER_X = 120;
+const HEX_DIGITS = "0123456789abcdef";
 
 let printablePattern: RegExp | undefined;
 
@@ -23,13 +26,12 @@ function isPrintable(character: string): boolean {
   return printablePattern.test(character);
 }
 
-function quoteRune(rune: number, delimiter: number): string {
-  if (rune === delimiter || rune === BACKSLASH) return `\\${String.fromCharCode(rune)}`;
+/** Returns Go's escape sequence for a character, or undefined if the character is printable. */
+function runeEscape(rune: number): string | undefined {
   const named = namedEscape(rune);
   if (named !== undefined) return named;
   if (rune < 0x20 || rune === 0x7f) return `\\x${rune.toString(16).padStart(2, "0")}`;
-  const text = String.fromCodePoint(rune);
-  if (rune < 0x7f || isPrintable(text)) return text;
+  if (rune < 0x7f || isPrintable(String.fromCodePoint(rune))) return undefined;
   if (rune < 0x10000) return `\\u${rune.toString(16).padStart(4, "0")}`;
   return `\\U${rune.toString(16).padStart(8, "0")}`;
 }
@@ -44,23 +46,52 @@ function decodeRune(bytes: Uint8Array, at: number, length: number): number {
 /** Quotes a string like Go's `%q`. Bytes that are not valid UTF-8 are escaped, as in `\xff`. */
 export function quote(value: string | Uint8Array): string {
   const bytes = typeof value === "string" ? bytesOf(value) : value;
-  let text = '"';
+  const quoted = new Uint8Array(maxQuotedBytes(bytes));
+  return byteText(quoted.subarray(0, writeQuoted(bytes, quoted, 0)));
+}
+
+/** Returns the space that `writeQuoted` needs. No escape is longer per byte than `\xff`. */
+export function maxQuotedBytes(bytes: Uint8Array): number {
+  return 4 * bytes.length + 2;
+}
+
+/** Writes the result of `quote` as UTF-8. Returns the offset after it. */
+export function writeQuoted(bytes: Uint8Array, target: Uint8Array, start: number): number {
+  let end = start;
+  target[end++] = DOUBLE_QUOTE;
   for (let at = 0; at < bytes.length; ) {
-    const length = utf8SequenceLength(bytes, at);
-    if (length === 0) {
-      text += `\\x${bytes[at]!.toString(16).padStart(2, "0")}`;
+    const byte = bytes[at]!;
+    if (byte >= 0x20 && byte < 0x7f) {
+      if (byte === DOUBLE_QUOTE || byte === BACKSLASH) target[end++] = BACKSLASH;
+      target[end++] = byte;
       at++;
-    } else {
-      text += quoteRune(decodeRune(bytes, at, length), /* double quote */ 34);
-      at += length;
+      continue;
     }
+    const length = utf8SequenceLength(bytes, at);
+    const sequenceEnd = at + Math.max(length, 1);
+    const escaped = length === 0 ? undefined : runeEscape(decodeRune(bytes, at, length));
+    if (length === 0) end = writeHexEscape(byte, target, end);
+    else if (escaped === undefined) while (at < sequenceEnd) target[end++] = bytes[at++]!;
+    else for (let i = 0; i < escaped.length; i++) target[end++] = escaped.charCodeAt(i);
+    at = sequenceEnd;
   }
-  return `${text}"`;
+  target[end++] = DOUBLE_QUOTE;
+  return end;
+}
+
+/** Writes a byte as in `\xff`. Returns the offset after it. */
+export function writeHexEscape(byte: number, target: Uint8Array, at: number): number {
+  target[at] = BACKSLASH;
+  target[at + 1] = LETTER_X;
+  target[at + 2] = HEX_DIGITS.charCodeAt(byte >>> 4);
+  target[at + 3] = HEX_DIGITS.charCodeAt(byte & 15);
+  return at + 4;
 }
 
 /** Puts one character in single quotes, as Go's `%q` does for a rune: `'v'`. */
 export function quoteCharacter(character: string): string {
-  return `'${quoteRune(character.codePointAt(0) ?? 0xfffd, /* single quote */ 39)}'`;
+  const rune = character.codePointAt(0) ?? 0xfffd;
+  return `'${runeEscape(rune) ?? String.fromCodePoint(rune).replace(/['\\]/, "\\$&")}'`;
 }
 
 /** Decodes a double-quoted or back-quoted Go string. Returns undefined if it is malformed. */

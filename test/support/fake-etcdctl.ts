@@ -128,7 +128,7 @@ export class MemoryConsole implements Console {
   }
 
   out(output: OutputChunk): void {
-    for (const bytes of toWrites(output)) this.writes.push(bytes);
+    for (const bytes of toWrites(output)) this.writes.push(bytes.slice());
   }
 
   async outAsync(output: readonly OutputChunk[]): Promise<void> {

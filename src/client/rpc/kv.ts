@@ -40,37 +40,37 @@ import { serverStream, unaryMethod } from "./methods.ts";
  */
 export const MAX_TXN_OPS = 128;
 
-const range: UnaryMethod<RangeRequestInit, RangeResponse> = {
+export const RANGE: UnaryMethod<RangeRequestInit, RangeResponse> = {
   path: KVPaths.Range,
   effect: "read",
   encode: encodeRangeRequest,
   decode: decodeRangeResponse,
 };
-const put: UnaryMethod<PutRequestInit, PutResponse> = {
+const PUT: UnaryMethod<PutRequestInit, PutResponse> = {
   path: KVPaths.Put,
   effect: "write",
   encode: encodePutRequest,
   decode: decodePutResponse,
 };
-const deleteRange: UnaryMethod<DeleteRangeRequestInit, DeleteRangeResponse> = {
+export const DELETE_RANGE: UnaryMethod<DeleteRangeRequestInit, DeleteRangeResponse> = {
   path: KVPaths.DeleteRange,
   effect: "write",
   encode: encodeDeleteRangeRequest,
   decode: decodeDeleteRangeResponse,
 };
-const rangeStream: StreamMethod<RangeRequestInit, RangeStreamResponse> = {
+const RANGE_STREAM: StreamMethod<RangeRequestInit, RangeStreamResponse> = {
   path: KVPaths.RangeStream,
   encode: encodeRangeRequest,
   decode: decodeRangeStreamResponse,
 };
-const txn: UnaryMethod<TxnRequestInit, TxnResponse> = {
+const TXN: UnaryMethod<TxnRequestInit, TxnResponse> = {
   path: KVPaths.Txn,
   effect: "write",
   encode: encodeTxnRequest,
   decode: decodeTxnResponse,
 };
-const readOnlyTxn: UnaryMethod<TxnRequestInit, TxnResponse> = { ...txn, effect: "read" };
-const compact: UnaryMethod<CompactionRequestInit, CompactionResponse> = unaryMethod(
+const READ_ONLY_TXN: UnaryMethod<TxnRequestInit, TxnResponse> = { ...TXN, effect: "read" };
+const COMPACT: UnaryMethod<CompactionRequestInit, CompactionResponse> = unaryMethod(
   KVPaths.Compact,
   "write",
   CompactionRequest_DESCRIPTOR,
@@ -94,12 +94,12 @@ export class Kv {
 
   /** Reads a key or a range of keys. */
   range(request: RangeRequestInit, options?: CallOptions): Promise<RangeResponse> {
-    return this.#engine.unary(range, request, options);
+    return this.#engine.unary(RANGE, request, options);
   }
 
   /** Writes a key. */
   put(request: PutRequestInit, options?: CallOptions): Promise<PutResponse> {
-    return this.#engine.unary(put, request, options);
+    return this.#engine.unary(PUT, request, options);
   }
 
   /** Deletes a key or a range of keys. */
@@ -107,7 +107,7 @@ export class Kv {
     request: DeleteRangeRequestInit,
     options?: CallOptions,
   ): Promise<DeleteRangeResponse> {
-    return this.#engine.unary(deleteRange, request, options);
+    return this.#engine.unary(DELETE_RANGE, request, options);
   }
 
   /**
@@ -119,7 +119,7 @@ export class Kv {
     options?: CallOptions,
   ): AsyncGenerator<RangeResponse, void, undefined> {
     let hasHeader = false;
-    for await (const chunk of serverStream(this.#engine, rangeStream, request, options)) {
+    for await (const chunk of serverStream(this.#engine, RANGE_STREAM, request, options)) {
       hasHeader ||= chunk.rangeResponse?.header !== undefined;
       if (chunk.rangeResponse !== undefined) yield chunk.rangeResponse;
     }
@@ -145,11 +145,11 @@ export class Kv {
    * Applies `success` if all of `compare` holds, else `failure`, atomically and in one revision.
    */
   txn(request: TxnRequestInit, options?: CallOptions): Promise<TxnResponse> {
-    return this.#engine.unary(isReadOnly(request) ? readOnlyTxn : txn, request, options);
+    return this.#engine.unary(isReadOnly(request) ? READ_ONLY_TXN : TXN, request, options);
   }
 
   /** Discards the history up to the given revision, except the latest version of each key. */
   compact(request: CompactionRequestInit, options?: CallOptions): Promise<CompactionResponse> {
-    return this.#engine.unary(compact, request, options);
+    return this.#engine.unary(COMPACT, request, options);
   }
 }

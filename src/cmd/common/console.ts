@@ -3,15 +3,18 @@
 
 import { write, writeSync } from "node:fs";
 import { bytesOf, byteText } from "../../base/byte-text.ts";
-import { terminalText } from "../../base/printable.ts";
+import { OutputWriter, WRITE_BYTES } from "./output-writer.ts";
 
 /**
  * A chunk of command output. Control characters in strings are escaped, because strings may include
  * user agents, certificate names or key prefixes chosen by another client. Bytes are written as is.
  *
- * Output that grows with the data must be a generator, because V8 limits a string to 512 MiB.
+ * Output that grows with the data must be a `Formatter`, because V8 limits a string to 512 MiB.
  */
-export type OutputChunk = string | Uint8Array | Iterable<OutputChunk>;
+export type OutputChunk = string | Uint8Array | Formatter | readonly OutputChunk[];
+
+/** Appends output to `out`, and yields whenever `out` is full, so that it can be written. */
+export type Formatter = (out: OutputWriter) => Iterable<void>;
 
 /** Marks a control sequence as our own. It is written as bytes, which are not escaped. */
 export function terminalControl(sequence: string): OutputChunk {
@@ -39,9 +42,6 @@ const RETRY_MS = 2;
 
 /** How many bytes to read from standard input at a time. */
 const READ_BYTES = 64 << 10;
-
-/** Output is written whenever about this much has been formatted. */
-const WRITE_BYTES = 64 << 10;
 
 /** The exit code for a broken pipe: 128 + SIGPIPE. */
 const BROKEN_PIPE_EXIT_CODE = 141;
@@ -77,34 +77,45 @@ async function writeAllAsync(descriptor: number, bytes: Uint8Array): Promise<voi
 }
 
 export function toBytes(output: OutputChunk): Uint8Array {
-  if (typeof output === "string") return bytesOf(terminalText(output));
-  if (output instanceof Uint8Array) return output;
-  return Buffer.concat(Array.from(output, toBytes));
+  const all = new OutputWriter();
+  for (const bytes of toWrites(output)) all.raw(bytes);
+  return all.take();
 }
 
-/** Encodes the output incrementally, as buffers that are each worth a system call. */
+/**
+ * Encodes the output incrementally, as buffers that are each worth a system call. A buffer is valid
+ * until the next one is requested.
+ */
 export function* toWrites(output: OutputChunk): Generator<Uint8Array> {
-  let batch: (string | Uint8Array)[] = [];
-  let length = 0;
-  for (const chunk of flatten([output])) {
-    const last = batch.at(-1);
-    // One long string is much faster to encode than many short ones.
-    if (typeof chunk === "string" && typeof last === "string")
-      batch[batch.length - 1] = last + chunk;
-    else batch.push(chunk);
-    length += chunk.length;
-    if (length < WRITE_BYTES) continue;
-    yield toBytes(batch);
-    [batch, length] = [[], 0];
+  const out = new OutputWriter();
+  // One long string is much faster to encode than many short ones.
+  let text = "";
+  for (const chunk of flatten([output], [])) {
+    if (typeof chunk === "string") {
+      text += chunk;
+      if (text.length < WRITE_BYTES) continue;
+    }
+    if (text !== "") out.text(text);
+    text = "";
+    if (typeof chunk === "function") for (const _ of chunk(out)) yield out.take();
+    else if (chunk instanceof Uint8Array) {
+      if (chunk.length < WRITE_BYTES) out.raw(chunk);
+      else yield* [out.take(), chunk];
+    }
+    if (out.isFull) yield out.take();
   }
-  yield toBytes(batch);
+  out.text(text);
+  yield out.take();
 }
 
-function* flatten(chunks: Iterable<OutputChunk>): Generator<string | Uint8Array> {
+type Leaf = string | Uint8Array | Formatter;
+
+function flatten(chunks: readonly OutputChunk[], leaves: Leaf[]): Leaf[] {
   for (const chunk of chunks) {
-    if (typeof chunk === "string" || chunk instanceof Uint8Array) yield chunk;
-    else yield* flatten(chunk);
+    if (typeof chunk === "object" && !(chunk instanceof Uint8Array)) flatten(chunk, leaves);
+    else leaves.push(chunk);
   }
+  return leaves;
 }
 
 /** Buffered, asynchronous access to standard input. */

@@ -7,6 +7,7 @@ import { MemberListResponse_DESCRIPTOR } from "../../wire/generated/messages/rpc
 import { RangeResponse_DESCRIPTOR } from "../../wire/generated/messages/rpc-kv.ts";
 import { StatusResponse_DESCRIPTOR } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { Exit } from "./exit.ts";
+import { OutputWriter } from "./output-writer.ts";
 import {
   boxTable,
   displayWidth,
@@ -15,9 +16,9 @@ import {
   messageJson,
   parseFormat,
   quotedField,
-  rawOrHex,
   render,
   type Style,
+  writeLine,
 } from "./printers.ts";
 
 const decimal: Style = { format: "fields", hex: false };
@@ -139,7 +140,9 @@ test("fields: ids are decimal or hexadecimal, and a zero revision is omitted", (
 });
 
 test("with --hex, bytes are printed as hexadecimal escapes", () => {
-  assert.equal(rawOrHex(Uint8Array.of(0x66, 0, 0xff), hexadecimal), "\\x66\\x00\\xff");
+  const out = new OutputWriter();
+  writeLine(out, Uint8Array.of(0x66, 0, 0xff), hexadecimal);
+  assert.equal(Buffer.from(out.take()).toString(), "\\x66\\x00\\xff\n");
 });
 
 test("sizes are printed in readable units", () => {

@@ -3,6 +3,7 @@
 // A command's result is a `View`, which has one render function per supported format. As in etcd,
 // an unsupported format is reported only after the command has taken effect.
 
+import { byteText } from "../../base/byte-text.ts";
 import { goJson } from "../../base/go-strings.ts";
 import { maxOf } from "../../base/lists.ts";
 import { printable } from "../../base/printable.ts";
@@ -21,8 +22,9 @@ import {
 } from "../../wire/generated/messages/rpc-auth.ts";
 import type { MessageDescriptor } from "../../wire/protobuf/descriptor.ts";
 import { encodeMessage } from "../../wire/protobuf/message-codec.ts";
-import type { OutputChunk } from "./console.ts";
+import type { Formatter, OutputChunk } from "./console.ts";
 import { Exit, ExitCode } from "./exit.ts";
+import { OutputWriter } from "./output-writer.ts";
 
 type Format = "simple" | "json" | "table" | "fields" | "protobuf";
 
@@ -55,9 +57,14 @@ export function messageView<M>(
   descriptor: MessageDescriptor<M>,
 ): Required<Pick<View, "json" | "protobuf">> {
   return {
-    json: (style) => [jsonChunks(descriptor, message, style.hasHexJsonIds), "\n"],
+    json: jsonView(message, descriptor),
     protobuf: () => [encodeMessage(descriptor, message)],
   };
+}
+
+/** Returns the render function for JSON. A repeated field of `message` may be any `List`. */
+export function jsonView(message: unknown, descriptor: MessageDescriptor): Required<View>["json"] {
+  return (style) => [(out) => writeJson(out, descriptor, message, style.hasHexJsonIds), "\n"];
 }
 
 /**
@@ -79,26 +86,41 @@ export function render(view: View, style: Style): readonly OutputChunk[] {
   return show(style);
 }
 
-/** Formats each item only when it is written. The result can be written once. */
-export function* lazily<Item>(
-  items: readonly Item[],
-  format: (item: Item, index: number) => OutputChunk,
-): Generator<OutputChunk> {
-  for (const [index, item] of items.entries()) yield format(item, index);
+/** An array, or a list that produces its items on demand. */
+export interface List<Item> {
+  readonly length: number;
+  at(index: number): Item | undefined;
+}
+
+/** Formats each item only when it is written. */
+export function lazily<Item>(
+  items: List<Item>,
+  format: (out: OutputWriter, item: Item) => void,
+): Formatter {
+  return function* (out) {
+    for (let index = 0; index < items.length; index++) {
+      format(out, items.at(index)!);
+      if (out.isFull) yield;
+    }
+  };
 }
 
 // The "simple" format: plain lines for people and shell scripts.
 
-/** Returns the raw bytes. With --hex, returns escape sequences such as `\x66\x6f` instead. */
-export function rawOrHex(bytes: Uint8Array, style: Style): OutputChunk {
-  if (!style.hex) return bytes;
-  let text = "";
-  for (const byte of bytes) text += `\\x${byte.toString(16).padStart(2, "0")}`;
-  return text;
+/** Writes a line of raw bytes. With --hex, writes escape sequences such as `\x66\x6f` instead. */
+export function writeLine(out: OutputWriter, bytes: Uint8Array, style: Style): void {
+  if (style.hex) out.hexEscapes(bytes);
+  else out.raw(bytes);
+  out.ascii("\n");
 }
 
-export function keyValueLines(kv: KeyValue, style: Style): OutputChunk[] {
-  return [rawOrHex(kv.key, style), "\n", rawOrHex(kv.value, style), "\n"];
+export function writeKeyValueLines(out: OutputWriter, kv: KeyValue, style: Style): void {
+  writeLine(out, kv.key, style);
+  writeLine(out, kv.value, style);
+}
+
+export function keyValueLines(kvs: List<KeyValue>, style: Style): Formatter {
+  return lazily(kvs, (out, kv) => writeKeyValueLines(out, kv, style));
 }
 
 // The "fields" format: one `"Name" : value` per line, with strings quoted as in Go.
@@ -134,37 +156,43 @@ export function headerFields(header: ResponseHeader | undefined, style: Style): 
   );
 }
 
-export function keyValueFields(kv: KeyValue, style: Style, prefix = ""): string {
-  return (
-    quotedField(`${prefix}Key`, kv.key) +
-    field(`${prefix}CreateRevision`, kv.createRevision) +
-    field(`${prefix}ModRevision`, kv.modRevision) +
-    field(`${prefix}Version`, kv.version) +
-    quotedField(`${prefix}Value`, kv.value) +
-    leaseField(`${prefix}Lease`, kv.lease, style)
+/** `prefix` precedes each field's name. */
+export function writeKeyValueFields(
+  out: OutputWriter,
+  kv: KeyValue,
+  style: Style,
+  prefix: "" | "Prev" = "",
+): void {
+  out.ascii(`"${prefix}Key" : `);
+  out.quoted(kv.key);
+  out.ascii(
+    `\n"${prefix}CreateRevision" : ${kv.createRevision}\n"${prefix}ModRevision" : ` +
+      `${kv.modRevision}\n"${prefix}Version" : ${kv.version}\n"${prefix}Value" : `,
   );
+  out.quoted(kv.value);
+  out.ascii(`\n${leaseField(`${prefix}Lease`, kv.lease, style)}`);
+}
+
+export function keyValueFields(kvs: List<KeyValue>, style: Style, prefix?: "Prev"): Formatter {
+  return lazily(kvs, (out, kv) => writeKeyValueFields(out, kv, style, prefix));
 }
 
 // The "json" format. It matches Go's encoding/json on protoc-generated structs: .proto field names,
 // zero values omitted, 64-bit integers and enums as numbers, and bytes as base64. This differs from
 // the gateway's proto3 JSON mapping.
 
-export function base64(bytes: Uint8Array): string {
-  return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString("base64");
+function writeScalarJson(out: OutputWriter, value: unknown, hasHexIds: boolean): void {
+  if (value instanceof Uint8Array) {
+    out.ascii('"');
+    out.base64(value);
+    out.ascii('"');
+  } else if (typeof value === "string") out.text(goJson(value));
+  else out.ascii(typeof value === "bigint" && hasHexIds ? `"${value.toString(16)}"` : `${value}`);
 }
 
-function scalarJson(value: unknown, hasHexIds: boolean): string {
-  if (value instanceof Uint8Array) return `"${base64(value)}"`;
-  if (typeof value === "string") return goJson(value);
-  if (typeof value === "bigint" && hasHexIds) return `"${value.toString(16)}"`;
-  return String(value);
-}
-
+/** Reports whether a value is absent, zero, false, or an empty string, list or byte string. */
 function isZero(value: unknown): boolean {
-  if (value === undefined || value === 0 || value === 0n || value === false || value === "") {
-    return true;
-  }
-  return (value instanceof Uint8Array || Array.isArray(value)) && value.length === 0;
+  return !value || (value as Partial<List<unknown>>).length === 0;
 }
 
 /** Formats a message whose size does not grow with the number of keys. */
@@ -173,41 +201,58 @@ export function messageJson(
   message: unknown,
   hasHexIds = false,
 ): string {
-  return [...jsonChunks(descriptor, message, hasHexIds)].join("");
+  const out = new OutputWriter();
+  for (const _ of writeJson(out, descriptor, message, hasHexIds));
+  return byteText(out.take());
 }
 
-/** Starts a new chunk at each nested message. */
-function* jsonChunks(
+/** Yields when `out` is full, like a `Formatter`. */
+function* writeJson(
+  out: OutputWriter,
   descriptor: MessageDescriptor,
   message: unknown,
   hasHexIds = false,
-): Generator<string> {
+): Generator<void> {
   const values = message as Readonly<Record<string, unknown>>;
-  let text = "{";
-  let separator = "";
-  for (const field of descriptor.declaredFields) {
+  const fields = descriptor.declaredFields;
+  let separator = "{";
+  // An iterator would be allocated for each message, because this is a generator.
+  for (let index = 0; index < fields.length; index++) {
+    const field = fields[index]!;
     const value = values[field.property];
     if (isZero(value)) continue;
-    const { name, oneof } = field;
-    const isList = Array.isArray(value);
-    text += separator;
+    const { oneof } = field;
+    out.ascii(separator);
     separator = ",";
     // Go represents a oneof as a wrapper field that contains the selected member.
-    if (oneof !== undefined) text += `"${oneof[0]!.toUpperCase()}${oneof.slice(1)}":{`;
-    text += `"${name}":${isList ? "[" : ""}`;
-    for (const [index, item] of (isList ? value : [value]).entries()) {
-      if (index > 0) text += ",";
-      if (field.message === undefined) text += scalarJson(item, hasHexIds);
-      else {
-        yield text;
-        text = "";
-        yield* jsonChunks(field.message(), item, hasHexIds);
-      }
-    }
-    if (isList) text += "]";
-    if (oneof !== undefined) text += "}";
+    if (oneof !== undefined) out.ascii(`"${oneof[0]!.toUpperCase()}${oneof.slice(1)}":{`);
+    out.ascii('"');
+    out.ascii(field.name);
+    out.ascii('":');
+    if (field.repeated)
+      yield* writeJsonList(out, field.message?.(), value as List<unknown>, hasHexIds);
+    else if (field.message === undefined) writeScalarJson(out, value, hasHexIds);
+    else yield* writeJson(out, field.message(), value, hasHexIds);
+    if (oneof !== undefined) out.ascii("}");
   }
-  yield `${text}}`;
+  out.ascii(separator === "{" ? "{}" : "}");
+}
+
+/** Writes an array of messages, or of scalars if `descriptor` is undefined. */
+export function* writeJsonList(
+  out: OutputWriter,
+  descriptor: MessageDescriptor | undefined,
+  items: List<unknown>,
+  hasHexIds = false,
+): Generator<void> {
+  out.ascii("[");
+  for (let index = 0; index < items.length; index++) {
+    if (index > 0) out.ascii(",");
+    if (descriptor === undefined) writeScalarJson(out, items.at(index), hasHexIds);
+    else yield* writeJson(out, descriptor, items.at(index), hasHexIds);
+    if (out.isFull) yield;
+  }
+  out.ascii("]");
 }
 
 // The "table" format: box-drawing characters, centered headers and right-aligned cells.

@@ -7,7 +7,7 @@ import { printable } from "../../base/printable.ts";
 import { quote } from "../../cli/go-text.ts";
 import { KEY_PROBLEMS } from "../../salvage/losses.ts";
 import { hasLosses, type RecoveryReport } from "../../salvage/report.ts";
-import { base64 } from "../common/printers.ts";
+import { encodeBase64 } from "../../wire/json/base64.ts";
 
 /** `next` is a clause that says how to use the result. Each list has at most `maxLines` items. */
 export function reportText(report: RecoveryReport, next: string, maxLines: number): string {
@@ -75,7 +75,7 @@ export function reportJson(report: RecoveryReport): object {
     // JSON has no Infinity, so a gap without an end has no `to`.
     gaps: report.gaps.map(({ from, to }) => (to === Infinity ? { from } : { from, to })),
     doubtfulKeys: [...report.keys].map(([key, problem]) => ({
-      key: base64(latin1Bytes(key)),
+      key: encodeBase64(latin1Bytes(key)),
       problem,
     })),
     authEnabled: report.isAuthEnabled,

@@ -13,8 +13,9 @@ import { Kv } from "../../../client/rpc/kv.ts";
 import { newKeyValue } from "../../../wire/generated/messages/kv.ts";
 import {
   type DeleteRangeRequestInit,
-  type DeleteRangeResponse,
   DeleteRangeResponse_DESCRIPTOR,
+  encodeDeleteRangeResponse,
+  encodeRangeResponse,
   newRangeResponse,
   type PutRequestInit,
   type PutResponse,
@@ -24,21 +25,27 @@ import {
   RangeResponse_DESCRIPTOR,
   SortOrder,
   SortTarget,
+  sizeDeleteRangeResponse,
+  sizeRangeResponse,
+  writeDeleteRangeResponse,
+  writeRangeResponse,
 } from "../../../wire/generated/messages/rpc-kv.ts";
 import type { OutputChunk } from "../../common/console.ts";
 import { badArguments, Exit, ExitCode, onlyArgument, parseOrExit } from "../../common/exit.ts";
 import {
   field,
   headerFields,
+  jsonView,
   keyValueFields,
   keyValueLines,
   lazily,
   messageView,
-  rawOrHex,
   type Style,
   type View,
+  writeLine,
 } from "../../common/printers.ts";
 import type { CtlDeps, CtlSession } from "../session/ctl-session.ts";
+import { type DeleteListing, LIST_DELETED, LIST_RANGE, type RangeListing } from "./listings.ts";
 
 const orders: Readonly<Record<string, SortOrder>> = {
   "": SortOrder.NONE,
@@ -167,25 +174,32 @@ function parseSortFlags(
   return { sortOrder: isDefaultOrder ? SortOrder.NONE : sortOrder, sortTarget };
 }
 
-export function rangeLines(response: RangeResponse, style: Style): OutputChunk[] {
-  return [lazily(response.kvs, (kv) => keyValueLines(kv, style))];
+export function rangeLines(response: RangeListing, style: Style): OutputChunk[] {
+  return [keyValueLines(response.kvs, style)];
 }
 
-export function rangeFields(response: RangeResponse, style: Style): OutputChunk {
+export function rangeFields(response: RangeListing, style: Style): OutputChunk {
   return [
     headerFields(response.header, style),
-    lazily(response.kvs, (kv) => keyValueFields(kv, style)),
+    keyValueFields(response.kvs, style),
     field("More", response.more),
     field("Count", response.count),
   ];
 }
 
-export function rangeView(response: RangeResponse, options: { valueOnly?: boolean } = {}): View {
+export function rangeView(response: RangeListing, options: { valueOnly?: boolean } = {}): View {
   const values = (style: Style): OutputChunk[] => [
-    lazily(response.kvs, (kv) => [rawOrHex(kv.value, style), "\n"]),
+    lazily(response.kvs, (out, kv) => writeLine(out, kv.value, style)),
   ];
+  const { header, kvs, more, count } = response;
   return {
-    ...messageView(response, RangeResponse_DESCRIPTOR),
+    json: jsonView(response, RangeResponse_DESCRIPTOR),
+    // In protobuf, the concatenation of messages is the message with all their fields.
+    protobuf: () => [
+      encodeRangeResponse({ header }),
+      lazily(kvs, (out, kv) => out.protobuf({ kvs: [kv] }, sizeRangeResponse, writeRangeResponse)),
+      encodeRangeResponse({ more, count }),
+    ],
     simple: options.valueOnly === true ? values : (style) => rangeLines(response, style),
     fields: (style) => [rangeFields(response, style)],
   };
@@ -196,9 +210,10 @@ export const getCommand: CommandBody<CtlSession> = {
     const get = defineGetFlags(flags);
     return async (session, args) => {
       const request = get.request(args);
-      const kv = new Kv(await session.client());
-      const call = get.stream.value ? kv.rangeStreamed.bind(kv) : kv.range.bind(kv);
-      const response = await call(request, session.callOptions);
+      const engine = await session.client();
+      const response = get.stream.value
+        ? await new Kv(engine).rangeStreamed(request, session.callOptions)
+        : await engine.unary(LIST_RANGE, request, session.callOptions);
       const { format } = session.style();
       if (get.countOnly.value && format !== "fields") {
         throw badArguments("--count-only is only for `--write-out=fields`");
@@ -250,15 +265,15 @@ function tooFewArguments(): Error {
 
 export function putLines(response: PutResponse, style: Style): OutputChunk[] {
   const previous = response.prevKv;
-  return ["OK\n", ...(previous === undefined ? [] : keyValueLines(previous, style))];
+  return ["OK\n", keyValueLines(previous === undefined ? [] : [previous], style)];
 }
 
-export function putFields(response: PutResponse, style: Style): string {
+export function putFields(response: PutResponse, style: Style): OutputChunk {
   const previous = response.prevKv;
-  return (
-    headerFields(response.header, style) +
-    (previous === undefined ? "" : keyValueFields(previous, style, "Prev"))
-  );
+  return [
+    headerFields(response.header, style),
+    keyValueFields(previous === undefined ? [] : [previous], style, "Prev"),
+  ];
 }
 
 function putView(response: PutResponse): View {
@@ -324,20 +339,26 @@ export function defineDeleteFlags(
   };
 }
 
-export function deleteLines(response: DeleteRangeResponse, style: Style): OutputChunk[] {
-  const previous = lazily(response.prevKvs, (kv) => keyValueLines(kv, style));
-  return [`${response.deleted}\n`, previous];
+export function deleteLines(response: DeleteListing, style: Style): OutputChunk[] {
+  return [`${response.deleted}\n`, keyValueLines(response.prevKvs, style)];
 }
 
-export function deleteFields(response: DeleteRangeResponse, style: Style): OutputChunk {
-  const previous = lazily(response.prevKvs, (kv) => keyValueFields(kv, style, "Prev"));
+export function deleteFields(response: DeleteListing, style: Style): OutputChunk {
+  const previous = keyValueFields(response.prevKvs, style, "Prev");
   const header = headerFields(response.header, style);
   return [header, field("Deleted", response.deleted), previous];
 }
 
-function deleteView(response: DeleteRangeResponse): View {
+function deleteView(response: DeleteListing): View {
+  const { header, deleted, prevKvs } = response;
   return {
-    ...messageView(response, DeleteRangeResponse_DESCRIPTOR),
+    json: jsonView(response, DeleteRangeResponse_DESCRIPTOR),
+    protobuf: () => [
+      encodeDeleteRangeResponse({ header, deleted }),
+      lazily(prevKvs, (out, kv) =>
+        out.protobuf({ prevKvs: [kv] }, sizeDeleteRangeResponse, writeDeleteRangeResponse),
+      ),
+    ],
     simple: (style) => deleteLines(response, style),
     fields: (style) => [deleteFields(response, style)],
   };
@@ -348,8 +369,8 @@ export const delCommand: CommandBody<CtlSession> = {
     const buildRequest = defineDeleteFlags(flags);
     return async (session, args) => {
       const message = await buildRequest(session.deps, args);
-      const kv = new Kv(await session.client());
-      session.show(deleteView(await kv.deleteRange(message, session.callOptions)));
+      const engine = await session.client();
+      session.show(deleteView(await engine.unary(LIST_DELETED, message, session.callOptions)));
     };
   },
 };
@@ -479,10 +500,8 @@ line that ends with a slash, so the command is fast even on a large keyspace.`,
         simple: (style) => {
           // A script needs the exact key, but a terminal would execute its escape sequences.
           const isExact = style.hex || !session.console.isOutputTerminal;
-          return found.kvs.flatMap(({ key }) => [
-            isExact ? rawOrHex(key, style) : printable(Buffer.from(key).toString()),
-            "\n",
-          ]);
+          if (isExact) return [lazily(found.kvs, (out, { key }) => writeLine(out, key, style))];
+          return found.kvs.map(({ key }) => `${printable(Buffer.from(key).toString())}\n`);
         },
       });
     };

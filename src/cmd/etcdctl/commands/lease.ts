@@ -15,10 +15,10 @@ import {
   LeaseRevokeResponse_DESCRIPTOR,
   type LeaseTimeToLiveResponse,
 } from "../../../wire/generated/messages/rpc-lease.ts";
+import { encodeBase64 } from "../../../wire/json/base64.ts";
 import { Code, RpcError } from "../../../wire/status.ts";
 import { badArguments, Exit, ExitCode, onlyArgument, parseOrExit } from "../../common/exit.ts";
 import {
-  base64,
   confirmationView,
   field,
   headerFields,
@@ -239,7 +239,8 @@ function simpleText(response: LeaseTimeToLiveResponse, withKeys: boolean): strin
 
 function timeToLiveView(response: LeaseTimeToLiveResponse, withKeys: boolean): View {
   const { header, id, ttl, grantedTTL, keys } = response;
-  const keysJson = keys.length === 0 ? "null" : `["${keys.map(base64).join('","')}"]`;
+  const keysJson =
+    keys.length === 0 ? "null" : `["${keys.map((key) => encodeBase64(key)).join('","')}"]`;
   return {
     ...headerProtobuf(header),
     // Return a Buffer, because control characters in strings are escaped when they are printed, and

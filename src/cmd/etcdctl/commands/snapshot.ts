@@ -16,11 +16,14 @@ import { RpcError } from "../../../wire/status.ts";
 import { statusText } from "../../../wire/status-text.ts";
 import { badArguments, Exit, ExitCode, onlyArgument } from "../../common/exit.ts";
 import { OutputFile, STDOUT } from "../../common/output-file.ts";
+import { OutputWriter } from "../../common/output-writer.ts";
 import { ProgressLine } from "../../common/progress-line.ts";
 import { type CtlSession, logLine } from "../session/ctl-session.ts";
 
 /** The stream ends with the SHA-256 hash of the preceding bytes. */
 const HASH_BYTES = 32;
+/** Each write takes a round trip to the thread pool, and etcd sends only 32 KiB per message. */
+const BATCH_BYTES = 512 << 10;
 
 interface SavedSnapshot {
   readonly sizeBytes: number;
@@ -49,7 +52,15 @@ async function receive(
   const hash = createHash("sha256");
   let sizeBytes = 0;
   let version = "";
-  let tail: Uint8Array = new Uint8Array(0);
+  const batch = new OutputWriter();
+  /** Writes the batch. Holds back its last bytes, because they may be the hash and not data. */
+  const flush = async (): Promise<Uint8Array> => {
+    const bytes = batch.take();
+    const data = bytes.subarray(0, Math.max(0, bytes.length - HASH_BYTES));
+    hash.update(data);
+    await file.write(data);
+    return bytes.slice(data.length);
+  };
   try {
     for await (const { blob, remainingBytes, version: serverVersion } of chunks) {
       if (sizeBytes === 0) {
@@ -65,20 +76,18 @@ async function receive(
           );
         }
       }
-      await file.write(blob);
+      batch.raw(blob);
       sizeBytes += blob.length;
       version = serverVersion === "" ? version : serverVersion;
-      // Hold back the last bytes received, because they may be the hash and not data.
-      const pending = Buffer.concat([tail, blob]);
-      const end = Math.max(0, pending.length - HASH_BYTES);
-      hash.update(pending.subarray(0, end));
-      tail = pending.subarray(end);
+      if (batch.length >= BATCH_BYTES) batch.raw(await flush());
       const total = sizeBytes + remainingBytes;
       progress.update(sizeBytes, total, `${humanSize(sizeBytes)} of ${humanSize(total)}`);
     }
   } finally {
     progress.end();
   }
+  const tail = await flush();
+  await file.write(tail);
   if (Buffer.compare(hash.digest(), tail) !== 0) {
     throw interruptedError("the received snapshot is corrupted: SHA-256 checksum mismatch");
   }

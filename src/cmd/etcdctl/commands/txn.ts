@@ -8,6 +8,7 @@ import {
   type CompareInit,
   CompareResult,
   CompareTarget,
+  encodeTxnResponse,
   type RequestOpInit,
   type ResponseOp,
   type TxnRequestInit,
@@ -16,7 +17,7 @@ import {
 } from "../../../wire/generated/messages/rpc-txn.ts";
 import type { OutputChunk } from "../../common/console.ts";
 import { badArguments, Exit, ExitCode, parseOrExit } from "../../common/exit.ts";
-import { field, headerFields, messageView, type Style, type View } from "../../common/printers.ts";
+import { field, headerFields, jsonView, type Style, type View } from "../../common/printers.ts";
 import type { CtlDeps, CtlSession } from "../session/ctl-session.ts";
 import {
   defineDeleteFlags,
@@ -75,7 +76,8 @@ function operationFields(op: ResponseOp, style: Style): OutputChunk {
 
 function txnView(response: TxnResponse): View {
   return {
-    ...messageView(response, TxnResponse_DESCRIPTOR),
+    json: jsonView(response, TxnResponse_DESCRIPTOR),
+    protobuf: () => [encodeTxnResponse(response)],
     simple: (style) => [
       response.succeeded ? "SUCCESS\n" : "FAILURE\n",
       ...response.responses.flatMap((op) => ["\n", ...operationLines(op, style)]),

@@ -24,16 +24,18 @@ import {
 } from "../../../wire/generated/messages/rpc-watch.ts";
 import type { OutputChunk } from "../../common/console.ts";
 import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
+import type { OutputWriter } from "../../common/output-writer.ts";
 import {
   field,
   headerFields,
-  keyValueFields,
-  keyValueLines,
   lazily,
   messageJson,
   render,
   type Style,
   type View,
+  writeJsonList,
+  writeKeyValueFields,
+  writeKeyValueLines,
 } from "../../common/printers.ts";
 import { readAhead } from "../../common/read-ahead.ts";
 import type { CtlSession } from "../session/ctl-session.ts";
@@ -243,32 +245,25 @@ function isProgress(response: WatchResponse): boolean {
   return response.events.length === 0 && !response.canceled && !response.created;
 }
 
-function eventLines(event: Event, style: Style): OutputChunk[] {
-  return [
-    `${eventType(event)}\n`,
-    ...(event.prevKv === undefined ? [] : keyValueLines(event.prevKv, style)),
-    ...(event.kv === undefined ? [] : keyValueLines(event.kv, style)),
-  ];
+function writeEventLines(out: OutputWriter, event: Event, style: Style): void {
+  out.ascii(eventType(event));
+  out.ascii("\n");
+  if (event.prevKv !== undefined) writeKeyValueLines(out, event.prevKv, style);
+  if (event.kv !== undefined) writeKeyValueLines(out, event.kv, style);
 }
 
-function eventFields(event: Event, style: Style): string {
-  return (
-    field("Type", eventType(event)) +
-    (event.prevKv === undefined ? "" : keyValueFields(event.prevKv, style, "Prev")) +
-    (event.kv === undefined ? "" : keyValueFields(event.kv, style))
-  );
+function writeEventFields(out: OutputWriter, event: Event, style: Style): void {
+  out.ascii(field("Type", eventType(event)));
+  if (event.prevKv !== undefined) writeKeyValueFields(out, event.prevKv, style, "Prev");
+  if (event.kv !== undefined) writeKeyValueFields(out, event.kv, style);
 }
 
 /** Formats a response with the field names of Go's client struct. */
 function watchJson(response: WatchResponse): OutputChunk {
   const { header, events, compactRevision, canceled, created } = response;
-  const list = lazily(
-    events,
-    (event, at) => (at > 0 ? "," : "") + messageJson(Event_DESCRIPTOR, event),
-  );
   return [
     `{"Header":${messageJson(ResponseHeader_DESCRIPTOR, header ?? {})},"Events":`,
-    events.length === 0 ? "null" : ["[", list, "]"],
+    events.length === 0 ? "null" : (out) => writeJsonList(out, Event_DESCRIPTOR, events),
     `,"CompactRevision":${compactRevision},"Canceled":${canceled},"Created":${created},`,
     `"CancelReason":""}\n`,
   ];
@@ -277,11 +272,11 @@ function watchJson(response: WatchResponse): OutputChunk {
 function watchView(response: WatchResponse): View {
   const { header, canceled, compactRevision, events } = response;
   return {
-    simple: (style) => [lazily(events, (event) => eventLines(event, style))],
+    simple: (style) => [lazily(events, (out, event) => writeEventLines(out, event, style))],
     json: () => [watchJson(response)],
     fields: (style) => [
       headerFields(header, style),
-      lazily(events, (event) => eventFields(event, style)),
+      lazily(events, (out, event) => writeEventFields(out, event, style)),
     ],
     protobuf: () => [encodeWatchResponse({ header, canceled, compactRevision, events })],
   };

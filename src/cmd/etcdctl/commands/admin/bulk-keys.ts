@@ -16,8 +16,8 @@ import type { CheckedKv } from "../../../../client/rpc/response-checks.ts";
 import type { GuardedWrite } from "../../../../client/write-batcher.ts";
 import type { RangeChecksumRequest } from "../../../../wire/generated/messages/quorate.ts";
 import type { RangeResponse } from "../../../../wire/generated/messages/rpc-kv.ts";
+import { encodeBase64 } from "../../../../wire/json/base64.ts";
 import { Code } from "../../../../wire/status.ts";
-import { base64 } from "../../../common/printers.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
 import { codeOf } from "./endpoints.ts";
 
@@ -124,7 +124,7 @@ export function sectionsText(sections: readonly KeySection<string>[]): string {
 export function reportJson(report: KeyReport<string>): object {
   const groups = Object.entries(report).map(([outcome, { count, keys }]) => [
     outcome,
-    { count, keys: keys.map((key) => base64(latin1Bytes(key))) },
+    { count, keys: keys.map((key) => encodeBase64(latin1Bytes(key))) },
   ]);
   return Object.fromEntries(groups);
 }

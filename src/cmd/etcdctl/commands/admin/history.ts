@@ -20,10 +20,10 @@ import { isoTime } from "../../../../io/system-clock.ts";
 import { type KeyValue, KeyValue_DESCRIPTOR } from "../../../../wire/generated/messages/kv.ts";
 import type { RevisionAtResponse } from "../../../../wire/generated/messages/quorate.ts";
 import { FilterType } from "../../../../wire/generated/messages/rpc-watch.ts";
+import { encodeBase64 } from "../../../../wire/json/base64.ts";
 import { Code } from "../../../../wire/status.ts";
 import { badArguments, Exit, ExitCode } from "../../../common/exit.ts";
 import {
-  base64,
   leaseIdText,
   messageJson,
   type Style,
@@ -262,7 +262,7 @@ function historyView(key: Uint8Array, history: History, times: Times): View {
         : "",
     ]),
     json: (style) => [
-      `{"key":"${base64(key)}","revision":${revision},"events":[`,
+      `{"key":"${encodeBase64(key)}","revision":${revision},"events":[`,
       ...events.map((event, index) => (index === 0 ? "" : ",") + eventJson(event, style)),
       `],${ending.json}}\n`,
     ],

@@ -12,7 +12,8 @@
 import { bytesOf, validText } from "../../../../base/byte-text.ts";
 import { latin1 } from "../../../../base/latin1.ts";
 import { quote } from "../../../../cli/go-text.ts";
-import { base64, leaseIdText } from "../../../common/printers.ts";
+import { encodeBase64 } from "../../../../wire/json/base64.ts";
+import { leaseIdText } from "../../../common/printers.ts";
 
 const FORMAT = "quorate-export";
 const VERSION = 1;
@@ -61,7 +62,7 @@ export function endLine(keyCount: number): string {
 function bytesField(name: string, bytes: Uint8Array): Record<string, string> {
   const text = validText(bytes);
   const isText = text !== undefined && !NOT_TEXT.test(text);
-  return isText ? { [name]: text } : { [`${name}Base64`]: base64(bytes) };
+  return isText ? { [name]: text } : { [`${name}Base64`]: encodeBase64(bytes) };
 }
 
 function jsonLine(fields: object): string {
@@ -187,7 +188,7 @@ function readBytes(fields: Fields, name: string): Uint8Array {
   if (isEncoded) {
     const bytes = Buffer.from(text, "base64");
     // Node.js skips invalid characters.
-    if (base64(bytes) !== text) throw new FieldError(`"${encodedName}" is not valid base64`);
+    if (encodeBase64(bytes) !== text) throw new FieldError(`"${encodedName}" is not valid base64`);
     return bytes;
   }
   if (/\p{Surrogate}/u.test(text)) {

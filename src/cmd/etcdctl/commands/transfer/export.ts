@@ -10,7 +10,7 @@ import type { OutputChunk } from "../../../common/console.ts";
 import { toWrites } from "../../../common/console.ts";
 import { badArguments, Exit, ExitCode } from "../../../common/exit.ts";
 import { OutputFile, STDOUT } from "../../../common/output-file.ts";
-import { lazily, render, type View } from "../../../common/printers.ts";
+import { render, type View } from "../../../common/printers.ts";
 import { ProgressLine } from "../../../common/progress-line.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
 import { prefixRange, readInChunks } from "../admin/bulk-keys.ts";
@@ -45,7 +45,7 @@ async function exportKeys(session: CtlSession, request: ExportRequest): Promise<
   let leasedKeys = 0;
   await write(headerLine({ prefix, revision }));
   for await (const { kvs } of readInChunks(session, kv, { ...range, revision })) {
-    await write(lazily(kvs, keyLine));
+    await write(kvs.map(keyLine));
     keys += kvs.length;
     leasedKeys += kvs.filter(({ lease }) => lease !== 0n).length;
     request.onProgress(keys, count);
