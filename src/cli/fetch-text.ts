@@ -27,7 +27,7 @@ export async function fetchText(
   const target = { host, port: Number(url.port || (isSecure ? 443 : 80)) };
   const options = {
     createConnection: () =>
-      isSecure ? dialTls(target, tls ?? {}, "http/1.1") : connectSocket(target),
+      isSecure ? dialTls(target, tls ?? {}, { alpnProtocol: "http/1.1" }) : connectSocket(target),
   };
   return new Promise((resolve) => {
     const finish = (text: string | undefined): void => {

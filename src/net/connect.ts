@@ -10,6 +10,7 @@
 import type { X509Certificate } from "node:crypto";
 import { isIP, type LookupFunction, type OnReadOpts, Socket } from "node:net";
 import type { DetailedPeerCertificate, SecureContext } from "node:tls";
+import { allocUninitialized } from "../base/alloc.ts";
 import { externalError } from "../base/assert.ts";
 import { DnsError, TIMED_OUT } from "./dns-query.ts";
 import { nodeTls } from "./lazy-node.ts";
@@ -51,7 +52,7 @@ export interface DialTls {
     | "skip";
 }
 
-interface ConnectOptions {
+export interface ConnectOptions {
   /** Omit for a plaintext connection. This is a function because reading certificates can fail. */
   readonly tls?: (() => DialTls) | undefined;
   /** The source address of a TCP connection. By default, the kernel chooses it. */
@@ -62,7 +63,32 @@ interface ConnectOptions {
    */
   readonly completesLookup?: boolean;
   readonly allowHalfOpen?: boolean;
-  readonly onread?: OnReadOpts;
+  /**
+   * Replaces the socket's "data" event, and is much cheaper. The bytes are valid only during the
+   * call.
+   */
+  readonly onData?: ((bytes: Uint8Array) => void) | undefined;
+}
+
+/** Node's own reads take at most 64 KiB. Larger ones save system calls on large responses. */
+export const READ_BUFFER_BYTES: number = 256 << 10;
+
+/** Only Node.js is known to implement `onread` for both TCP and TLS. */
+const SUPPORTS_ONREAD = !("bun" in process.versions || "deno" in process.versions);
+
+/**
+ * All sockets with `onData` read into this buffer. Otherwise Node.js would allocate a buffer for
+ * each read, and pass it through a stream, which costs more than handling a small message.
+ */
+let readBuffer: Uint8Array | undefined;
+
+function onreadOptions(onData: (bytes: Uint8Array) => void): OnReadOpts {
+  const buffer = (readBuffer ??= allocUninitialized(READ_BUFFER_BYTES));
+  const callback = (length: number): boolean => {
+    onData(buffer.subarray(0, length));
+    return true;
+  };
+  return { buffer, callback };
 }
 
 /** The host that each socket is waiting to have resolved. */
@@ -81,7 +107,7 @@ export function lookupTimeoutOf(socket: Socket): DnsError | undefined {
  * @throws InvariantError if a step breaks one of our own invariants
  */
 export function connectSocket(target: Target, options: ConnectOptions = {}): Socket {
-  const { tls, localAddress, completesLookup = false, ...streamOptions } = options;
+  const { tls, localAddress, completesLookup = false, onData, ...streamOptions } = options;
   const closed = new AbortController();
   let socket: Socket | undefined;
   const fail = (thrown: unknown): void => {
@@ -93,9 +119,11 @@ export function connectSocket(target: Target, options: ConnectOptions = {}): Soc
     const lookup = socketLookup({ signal: closed.signal, onThrow: fail });
     const route =
       "path" in target ? { path: target.path } : tcpOptions(target, localAddress, lookup);
-    const all = { ...streamOptions, ...route };
+    const input = onData !== undefined && SUPPORTS_ONREAD ? { onread: onreadOptions(onData) } : {};
+    const all = { ...streamOptions, ...input, ...route };
     socket = tls === undefined ? new Socket(all).connect(all) : connectTls(all, tls());
     containSetupErrors(socket, fail);
+    if (onData !== undefined && !SUPPORTS_ONREAD) socket.on("data", onData);
     if ("host" in target && isIP(target.host) === 0) {
       unresolvedHosts.set(socket, target.host);
       socket.once("lookup", () => unresolvedHosts.delete(socket!));

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
 import { once } from "node:events";
 import { type AddressInfo, connect, createServer, Socket } from "node:net";
 import { test } from "node:test";
@@ -31,4 +32,28 @@ test("an unresponsive member is deactivated, even if its client has given up", a
     assert.equal(String(await once(connect(port, "127.0.0.1"), "data")), "hello");
   }
   assert.ok(keepAlive.mock.calls.some((call) => call.arguments[0] === true));
+});
+
+test("slow clients that have half-closed each get their whole response", async (t) => {
+  const responses = [randomBytes(12 << 20), randomBytes(12 << 20)];
+  const member = createServer({ allowHalfOpen: true }, (socket) => {
+    socket.once("data", ([index]) => socket.end(responses[index!]!));
+  }).listen(0, "127.0.0.1");
+  await once(member, "listening");
+  const endpoints = [{ url: `127.0.0.1:${(member.address() as AddressInfo).port}` }];
+  const gateway = new Gateway({ endpoints, retryDelayMs: 60_000, log: new RecordingLog() });
+  t.after(() => {
+    gateway.close();
+    member.close();
+  });
+  const port = await gateway.listen("127.0.0.1:0");
+  const download = async (expected: Buffer, index: number): Promise<void> => {
+    const chunks: Buffer[] = [];
+    for await (const chunk of connect(port, "127.0.0.1").end(Uint8Array.of(index))) {
+      chunks.push(chunk);
+      await new Promise((resolve) => setTimeout(resolve, 1));
+    }
+    assert.ok(Buffer.concat(chunks).equals(expected));
+  };
+  await Promise.all(responses.map(download));
 });

@@ -4,8 +4,9 @@
 
 import type { Socket } from "node:net";
 import { assert } from "../base/assert.ts";
+import { BufferPool } from "../base/buffer-pool.ts";
 import type { Logger } from "../base/log.ts";
-import { connectSocket } from "../net/connect.ts";
+import { type ConnectOptions, connectSocket, READ_BUFFER_BYTES } from "../net/connect.ts";
 import { lookupHost } from "../net/resolver.ts";
 import { Listener } from "../net/server/listener.ts";
 import type { SrvEndpoint } from "../net/srv-endpoints.ts";
@@ -21,6 +22,8 @@ const DIAL_TIMEOUT_MS = 2000;
  * a weight. RFC 2782 asks for "a very small chance", and etcd uses this one.
  */
 const UNWEIGHTED_SHARE = 0.01;
+
+const responseBuffers = new BufferPool();
 
 /** `url` may also be `host:port`. The priority and the weight default to 0. */
 export type GatewayEndpoint = Pick<SrvEndpoint, "url"> & Partial<SrvEndpoint>;
@@ -114,7 +117,10 @@ export class Gateway {
     const others = untried.filter((candidate) => candidate !== target);
     // Keep dialing even if the client disconnects, so that a dead host is detected even when
     // clients have short timeouts. The last target has no dial timeout.
-    const upstream = this.#connect(target, { hasTimeout: others.length > 0 });
+    const upstream: Socket = this.#connect(target, {
+      hasTimeout: others.length > 0,
+      onData: (bytes) => relay(bytes, upstream, client),
+    });
     const failOver = (error: Error): void => {
       this.#deactivate(target, error);
       this.#forward(client, others);
@@ -131,7 +137,8 @@ export class Gateway {
       });
       client.once("close", () => upstream.destroy());
       upstream.once("close", () => client.destroy());
-      client.pipe(upstream).pipe(client);
+      upstream.once("end", () => client.end());
+      client.pipe(upstream);
     });
   }
 
@@ -154,8 +161,11 @@ export class Gateway {
     }
   }
 
-  #connect({ host, port, address }: Target, { hasTimeout }: { hasTimeout: boolean }): Socket {
-    const socket = connectSocket({ host, port }, { allowHalfOpen: true });
+  #connect(
+    { host, port, address }: Target,
+    { hasTimeout, onData }: { hasTimeout: boolean } & Pick<ConnectOptions, "onData">,
+  ): Socket {
+    const socket = connectSocket({ host, port }, { allowHalfOpen: true, onData });
     this.#track(socket);
     if (hasTimeout) {
       const expire = () => socket.destroy(new Error(`dial tcp ${address}: i/o timeout`));
@@ -168,6 +178,20 @@ export class Gateway {
     this.#sockets.add(socket);
     socket.once("close", () => this.#sockets.delete(socket));
   }
+}
+
+/**
+ * Forwards one read. Unlike `pipe`, this allocates no memory. `from` is paused until the kernel has
+ * taken all the bytes, so a slow client holds only one buffer.
+ */
+function relay(bytes: Uint8Array, from: Socket, to: Socket): void {
+  const buffer = responseBuffers.acquire(Math.max(READ_BUFFER_BYTES, bytes.length));
+  buffer.set(bytes);
+  to.write(buffer.subarray(0, bytes.length), () => {
+    responseBuffers.release(buffer);
+    if (from.isPaused() && to.writableLength === 0) from.resume();
+  });
+  if (to.writableLength > 0) from.pause();
 }
 
 /**

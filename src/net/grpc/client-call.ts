@@ -8,8 +8,6 @@
 // A call settles exactly once, with status OK or with an error. Whether a retry is safe depends on
 // whether the server may have seen the call. An `Unprocessed` error guarantees that it has not.
 
-import { allocUninitialized } from "../../base/alloc.ts";
-import { readUint32 } from "../../base/big-endian.ts";
 import { offAbort, onAbort } from "../../base/on-abort.ts";
 import { monotonicMs } from "../../io/system-clock.ts";
 import { Code, RpcError } from "../../wire/status.ts";
@@ -20,8 +18,9 @@ import type {
   ResponseSink,
 } from "../http2/client/client-session.ts";
 import type { RequestHead } from "../http2/client/request-encoder.ts";
-import { ErrorCode, errorName, MESSAGE_PREFIX_BYTES } from "../http2/frames.ts";
+import { ErrorCode, errorName } from "../http2/frames.ts";
 import { CONTEXT_CANCELED, CONTEXT_DEADLINE_EXCEEDED, Unprocessed } from "./client-errors.ts";
+import { Deframer } from "./deframer.ts";
 import type { ReceiveMemory } from "./receive-memory.ts";
 
 export interface CallOptions {
@@ -133,92 +132,6 @@ const MAX_SEND_BYTES = 2 << 20;
 /** @fixed The default of etcd's client, on which applications rely. */
 const MAX_RECEIVE_BYTES = 2 ** 31 - 1;
 
-/** Splits the received bytes into messages. */
-class Deframer {
-  readonly #maxReceiveBytes: number;
-  #chunks: Uint8Array[] = [];
-  #bytes = 0;
-  #wantedBytes = MESSAGE_PREFIX_BYTES;
-  #isInPrefix = true;
-  /** The incomplete message, if `preallocate` was called. Its first `#bytes` are filled. */
-  #message: Uint8Array | undefined;
-
-  constructor({ maxReceiveBytes = MAX_RECEIVE_BYTES }: CallLimits) {
-    this.#maxReceiveBytes = maxReceiveBytes;
-  }
-
-  /** The size of the incomplete message, or 0 if none has begun. */
-  get pendingBytes(): number {
-    return this.#isInPrefix ? 0 : this.#wantedBytes;
-  }
-
-  /** Collects the incomplete message in one buffer, so that it is never in memory twice. */
-  preallocate(): void {
-    this.#message = allocUninitialized(this.#wantedBytes);
-    let at = 0;
-    for (const chunk of this.#chunks.splice(0)) {
-      this.#message.set(chunk, at);
-      at += chunk.length;
-    }
-  }
-
-  /** @throws RpcError */
-  push(chunk: Uint8Array, emit: (message: Uint8Array) => void): void {
-    const message = this.#message;
-    if (message !== undefined) {
-      const part = chunk.subarray(0, message.length - this.#bytes);
-      message.set(part, this.#bytes);
-      this.#bytes += part.length;
-      if (this.#bytes < message.length) return;
-      this.#message = undefined;
-      this.#bytes = 0;
-      this.#expectPrefix();
-      emit(message);
-      if (part.length < chunk.length) this.push(chunk.subarray(part.length), emit);
-      return;
-    }
-    this.#chunks.push(chunk);
-    this.#bytes += chunk.length;
-    while (this.#bytes >= this.#wantedBytes) {
-      const all = this.#chunks.length === 1 ? this.#chunks[0]! : Buffer.concat(this.#chunks);
-      // Avoid subarray(), which could return a Buffer. The decoder creates a view of the message
-      // for each bytes field, and creating a view is slower for a Buffer than for a plain
-      // Uint8Array.
-      const bytes = new Uint8Array(all.buffer, all.byteOffset, this.#wantedBytes);
-      this.#chunks = all.length > this.#wantedBytes ? [all.subarray(this.#wantedBytes)] : [];
-      this.#bytes = all.length - this.#wantedBytes;
-      if (this.#isInPrefix) this.#readPrefix(bytes);
-      else {
-        this.#expectPrefix();
-        emit(bytes);
-      }
-    }
-  }
-
-  #expectPrefix(): void {
-    this.#isInPrefix = true;
-    this.#wantedBytes = MESSAGE_PREFIX_BYTES;
-  }
-
-  #readPrefix(bytes: Uint8Array): void {
-    if (bytes[0] !== 0) {
-      throw new RpcError(
-        Code.Internal,
-        "grpc: compressed flag set with identity or empty encoding",
-      );
-    }
-    const length = readUint32(bytes, 1);
-    if (length > this.#maxReceiveBytes) {
-      throw new RpcError(
-        Code.ResourceExhausted,
-        `grpc: received message larger than max (${length} vs. ${this.#maxReceiveBytes})`,
-      );
-    }
-    this.#isInPrefix = false;
-    this.#wantedBytes = length;
-  }
-}
-
 /** Returns why the connection was lost. Called when a stream closes without a status. */
 type LostReason = () => string;
 
@@ -266,7 +179,10 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
     this.#limits = limits;
     this.#lostReason = lostReason;
     this.#responseOwner = options.responseOwner;
-    this.#deframer = new Deframer(limits);
+    this.#deframer = new Deframer(
+      limits.maxReceiveBytes ?? MAX_RECEIVE_BYTES,
+      limits.receiveMemory === undefined ? Number.POSITIVE_INFINITY : SMALL_MESSAGE_BYTES,
+    );
     this.#stream = session.open(head, this);
     const { timeoutMs = Number.POSITIVE_INFINITY } = options;
     if (timeoutMs <= MAX_TIMEOUT_MS) {
@@ -356,7 +272,7 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
         // A message that fits into the stream's window completes without waiting.
         if (this.#reservation !== "waiting") return;
         this.#reservation = "granted";
-        this.#deframer.preallocate();
+        this.#deframer.allocate();
         this.#controlFlow();
       });
     } catch (error) {

@@ -3,7 +3,7 @@
 
 import type { Socket } from "node:net";
 import type { SecureContext, TLSSocket } from "node:tls";
-import { connectSocket, type DialTls, type Target } from "../connect.ts";
+import { type ConnectOptions, connectSocket, type DialTls, type Target } from "../connect.ts";
 import { nodeTls } from "../lazy-node.ts";
 import { expiryError, serverNameError } from "../tls/certificate-checks.ts";
 import { isRoot, linkedChainViolation, verifyErrorOf } from "../tls/chains.ts";
@@ -38,11 +38,17 @@ export interface ClientTls {
  */
 const USES_BORINGSSL = process.versions["boringssl"] !== undefined;
 
+type DialOptions = Pick<ConnectOptions, "onData"> & { readonly alpnProtocol?: string };
+
 /**
  * Dials a server with TLS. Every failure, including an unreadable certificate or key, is reported
  * as the socket's "error" event.
  */
-export function dialTls(target: Target, tls: ClientTls, alpnProtocol = "h2"): Socket {
+export function dialTls(
+  target: Target,
+  tls: ClientTls,
+  { alpnProtocol = "h2", onData }: DialOptions = {},
+): Socket {
   const { servername, rejectUnauthorized = true } = tls;
   const host = servername ?? ("host" in target ? target.host : socketHost(target.path));
   // On a Unix socket, a certificate for "localhost" is accepted too.
@@ -61,7 +67,7 @@ export function dialTls(target: Target, tls: ClientTls, alpnProtocol = "h2"): So
       verify: rejectUnauthorized ? verify : "skip",
     };
   };
-  const socket = connectSocket(target, { tls: options });
+  const socket = connectSocket(target, { tls: options, onData });
   // Go's message for an expired certificate has its date. The date is read before Node verifies
   // the certificate, because Node then destroys the connection. `getPeerCertificate` is avoided,
   // because a forged certificate can crash it in Node.js 20.

@@ -234,9 +234,11 @@ export class Channel implements Connection {
 
   #dial(address: ValidAddress): void {
     const { authority, initialPing, tls } = this.#options;
-    const socket = tls === undefined ? connectSocket(address) : dialTls(address, tls);
+    const options = { onData: (bytes: Uint8Array): void => session.receive(bytes) };
+    const socket =
+      tls === undefined ? connectSocket(address, options) : dialTls(address, tls, options);
     const scheme = tls === undefined ? "http" : "https";
-    const session = new ClientSession(
+    const session: ClientSession = new ClientSession(
       socket,
       { scheme, authority },
       {

@@ -68,28 +68,18 @@ interface DialHooks {
 }
 
 /**
- * All connections read into this buffer. Otherwise Node.js would allocate a buffer for each read,
- * and pass it through a stream, which costs more than handling an acknowledgment.
- */
-const readBuffer = Buffer.allocUnsafeSlow(64 * 1024);
-
-/**
  * All errors, including an invalid address and unreadable certificate files, are emitted as the
  * socket's "error" event.
  */
 export function dial(address: PeerAddress, options: DialOptions, hooks: DialHooks): Socket {
   const { host, port, socketPath: path, isSecure, invalidReason } = address;
   if (invalidReason !== null) return new Socket().destroy(new Error(invalidReason));
-  const callback = (length: number): boolean => {
-    hooks.onData(readBuffer.subarray(0, length));
-    return true;
-  };
   const socket = connectSocket(path === null ? { host, port } : { path }, {
     tls: isSecure ? () => options.tls?.clientOptions(host) ?? defaultTls(host) : undefined,
     localAddress: options.localAddress,
     // Probes give up sooner than a lookup fails over to the next name server.
     completesLookup: true,
-    onread: { buffer: readBuffer, callback },
+    onData: (bytes) => hooks.onData(bytes),
   });
   return socket.once(isSecure ? "secureConnect" : "connect", () => hooks.onReady());
 }

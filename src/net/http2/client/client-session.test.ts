@@ -53,6 +53,11 @@ async function startSession(handle: Handler, options: SessionOptions = {}): Prom
       onNoMoreStreams() {},
       onProtocolError,
     });
+    socket.on("data", (bytes) => {
+      session!.receive(bytes);
+      // A real connection reuses its read buffer.
+      bytes.fill(0xff);
+    });
   });
   closers.push(() => {
     session!.destroy();
@@ -205,12 +210,13 @@ test("a server that only supports HTTP/1.1 is reported with Go's text", async ()
   const socket = connect((server.address() as AddressInfo).port, "127.0.0.1");
   const common = { scheme: "http", authority: "a:1" } as const;
   const reason = await new Promise<string>((resolve) => {
-    new ClientSession(socket, common, {
+    const session = new ClientSession(socket, common, {
       onReady() {},
       onGoaway() {},
       onNoMoreStreams() {},
       onProtocolError: resolve,
     });
+    socket.on("data", (bytes) => session.receive(bytes));
   });
   assert.match(reason, /http2: frame too large, note that the frame header looked like an HTTP/);
 });
@@ -248,7 +254,7 @@ test("DATA is credited to the connection exactly once, whatever ends its stream 
       { scheme: "http", authority: "a:1" },
       { onReady() {}, onGoaway() {}, onNoMoreStreams() {}, onProtocolError: assert.fail },
     );
-    const deliver = (bytes: Buffer): void => void socket.emit("data", bytes);
+    const deliver = (bytes: Buffer): void => session.receive(bytes);
     const ledger = new CreditLedger(deliver);
     const takeOutput = async (): Promise<Buffer> => {
       await new Promise((resolve) => process.nextTick(resolve));

@@ -127,7 +127,6 @@ export class ClientSession {
     this.#listener = listener;
     this.#encoder = new RequestEncoder(common);
     this.#output = new OutputBuffer(socket);
-    socket.on("data", (chunk: Buffer) => this.#onChunk(chunk));
     socket.on("drain", () => {
       this.#output.onDrain();
       this.#sendQueuedData();
@@ -344,7 +343,8 @@ export class ClientSession {
     else if (name === "grpc-message") this.#responseHead.grpcMessage = value;
   }
 
-  #onChunk(chunk: Buffer): void {
+  /** Handles input. The owner of the socket calls this, and may reuse `chunk` afterward. */
+  receive(chunk: Uint8Array): void {
     if (this.#isClosed) return;
     try {
       this.#frames.push(chunk);
@@ -665,7 +665,7 @@ export interface ResponseHead {
 export interface ResponseSink {
   /** Called for the headers and for the trailers. `head` is valid only during the call. */
   onHead(head: ResponseHead): void;
-  /** The bytes remain valid after the call. */
+  /** The bytes are valid only during the call. */
   onData(bytes: Uint8Array): void;
   /**
    * The stream has closed. `code` is 0 for a normal end, an HTTP/2 error code for a reset, or
