@@ -3,7 +3,8 @@ import { test } from "node:test";
 import { latin1, latin1Bytes } from "../../../../base/latin1.ts";
 import { fileLines } from "../../../../cli/file-text.ts";
 import { bytes } from "../../../../client/rpc/bytes.ts";
-import { endLine, headerLine, keyLine, parseExport } from "./export-format.ts";
+import { toBytes } from "../../../common/console.ts";
+import { endLine, headerLine, keyLines, parseExport } from "./export-format.ts";
 
 const HEADER = '{"format":"quorate-export","version":1,"prefix":"/a/","revision":7}\n';
 const FILE = `${HEADER}{"key":"/a/é","value":"x\\r\\n\\ufeff"}
@@ -26,13 +27,25 @@ async function keysOf(file: string | Uint8Array): Promise<string[]> {
 }
 
 test("text stays readable, and other bytes are written in base64", () => {
-  assert.equal(
-    headerLine({ prefix: bytes("/a/"), revision: 7 }) +
-      keyLine({ key: bytes("/a/é"), value: bytes("x\r\n\ufeff"), lease: 0n }) +
-      keyLine({ key: latin1Bytes("/a/\xff"), value: Uint8Array.of(0), lease: 255n }) +
-      endLine(2),
-    FILE,
-  );
+  const written = toBytes([
+    headerLine({ prefix: bytes("/a/"), revision: 7 }),
+    keyLines([
+      { key: bytes("/a/é"), value: bytes("x\r\n\ufeff"), lease: 0n },
+      { key: latin1Bytes("/a/\xff"), value: Uint8Array.of(0), lease: 255n },
+    ]),
+    endLine(2),
+  ]);
+  assert.equal(Buffer.from(written).toString(), FILE);
+});
+
+test("each ASCII character is written as JSON.stringify writes it, or in base64", () => {
+  for (let code = 0; code < 128; code++) {
+    const value = String.fromCharCode(code);
+    const isText = /[ -~\t\n\r]/.test(value);
+    const fields = isText ? { value } : { valueBase64: btoa(value) };
+    const written = toBytes(keyLines([{ key: bytes("k"), value: bytes(value), lease: 0n }]));
+    assert.equal(latin1(written), `${JSON.stringify({ key: "k", ...fields })}\n`);
+  }
 });
 
 test("a file gives the same keys however an editor has saved it", async () => {

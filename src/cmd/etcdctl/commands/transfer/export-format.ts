@@ -13,7 +13,9 @@ import { bytesOf, validText } from "../../../../base/byte-text.ts";
 import { latin1 } from "../../../../base/latin1.ts";
 import { quote } from "../../../../cli/go-text.ts";
 import { encodeBase64 } from "../../../../wire/json/base64.ts";
-import { leaseIdText } from "../../../common/printers.ts";
+import type { Formatter } from "../../../common/console.ts";
+import type { OutputWriter } from "../../../common/output-writer.ts";
+import { lazily, leaseIdText } from "../../../common/printers.ts";
 
 const FORMAT = "quorate-export";
 const VERSION = 1;
@@ -43,31 +45,57 @@ export type ExportLine =
   | ({ readonly kind: "key"; readonly lineNumber: number } & ExportedKey)
   | { readonly kind: "end"; readonly keyCount: number | undefined };
 
-export function headerLine({ prefix, revision }: ExportHeader): string {
-  return jsonLine({ format: FORMAT, version: VERSION, ...bytesField("prefix", prefix), revision });
+export function headerLine({ prefix, revision }: ExportHeader): Formatter {
+  return (out) => {
+    out.ascii(`{"format":"${FORMAT}","version":${VERSION},`);
+    writeBytesField(out, "prefix", prefix);
+    out.ascii(revision === undefined ? "}\n" : `,"revision":${revision}}\n`);
+    return [];
+  };
 }
 
-export function keyLine({ key, value, lease }: ExportedKey): string {
-  return jsonLine({
-    ...bytesField("key", key),
-    ...bytesField("value", value),
-    lease: lease === 0n ? undefined : leaseIdText(lease),
+export function keyLines(keys: readonly ExportedKey[]): Formatter {
+  return lazily(keys, (out, { key, value, lease }) => {
+    out.ascii("{");
+    writeBytesField(out, "key", key);
+    out.ascii(",");
+    writeBytesField(out, "value", value);
+    out.ascii(lease === 0n ? "}\n" : `,"lease":"${leaseIdText(lease)}"}\n`);
   });
 }
 
 export function endLine(keyCount: number): string {
-  return jsonLine({ end: true, keys: keyCount });
+  return `{"end":true,"keys":${keyCount}}\n`;
 }
 
-function bytesField(name: string, bytes: Uint8Array): Record<string, string> {
+function writeBytesField(out: OutputWriter, name: string, bytes: Uint8Array): void {
+  out.ascii('"');
+  out.ascii(name);
+  if (isAsciiText(bytes)) {
+    // Go and JSON quote such text in the same way, and it needs no decoding.
+    out.ascii('":');
+    out.quoted(bytes);
+    return;
+  }
   const text = validText(bytes);
-  const isText = text !== undefined && !NOT_TEXT.test(text);
-  return isText ? { [name]: text } : { [`${name}Base64`]: encodeBase64(bytes) };
+  if (text === undefined || NOT_TEXT.test(text)) {
+    out.ascii('Base64":"');
+    out.base64(bytes);
+    out.ascii('"');
+  } else out.text(`":${JSON.stringify(text).replace(INVISIBLE, unicodeEscape)}`);
 }
 
-function jsonLine(fields: object): string {
-  const escaped = (one: string): string => `\\u${one.charCodeAt(0).toString(16).padStart(4, "0")}`;
-  return `${JSON.stringify(fields).replace(INVISIBLE, escaped)}\n`;
+/** Reports whether each byte is printable ASCII, a tab, a line feed or a carriage return. */
+function isAsciiText(bytes: Uint8Array): boolean {
+  for (let at = 0; at < bytes.length; at++) {
+    const byte = bytes[at]!;
+    if (byte >= 0x7f || (byte < 0x20 && byte !== 9 && byte !== 10 && byte !== 13)) return false;
+  }
+  return true;
+}
+
+function unicodeEscape(character: string): string {
+  return `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`;
 }
 
 /** A file that cannot be imported, because of one of its lines. */

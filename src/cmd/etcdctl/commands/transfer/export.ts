@@ -14,7 +14,7 @@ import { render, type View } from "../../../common/printers.ts";
 import { ProgressLine } from "../../../common/progress-line.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
 import { prefixRange, readInChunks } from "../admin/bulk-keys.ts";
-import { endLine, headerLine, keyLine } from "./export-format.ts";
+import { endLine, headerLine, keyLines } from "./export-format.ts";
 
 interface ExportRequest {
   readonly prefix: Uint8Array;
@@ -45,7 +45,7 @@ async function exportKeys(session: CtlSession, request: ExportRequest): Promise<
   let leasedKeys = 0;
   await write(headerLine({ prefix, revision }));
   for await (const { kvs } of readInChunks(session, kv, { ...range, revision })) {
-    await write(kvs.map(keyLine));
+    await write(keyLines(kvs));
     keys += kvs.length;
     leasedKeys += kvs.filter(({ lease }) => lease !== 0n).length;
     request.onProgress(keys, count);
