@@ -9,6 +9,7 @@ import { UnusableDataError } from "../base/unusable-data-error.ts";
 import type { Clock, Disk, File } from "../io/io.ts";
 import type { JobQueue } from "../io/job-queue.ts";
 import { finish, type Task } from "../io/task.ts";
+import type { CheckOptions } from "./bolt/check.ts";
 import { Db, emptyFile, type View } from "./bolt/db.ts";
 import type { Span } from "./bolt/free-pages.ts";
 import type { Meta } from "./bolt/meta.ts";
@@ -266,12 +267,12 @@ export class Store {
    * Returns what `bbolt check` would report for the last commit, and any malformed value or
    * checksum mismatch. It blocks until the whole file is read, so it must not run while serving.
    */
-  checkIntegrity(): string[] {
+  checkIntegrity(visitor: Pick<CheckOptions, "visit" | "visitBucket"> = {}): string[] {
     const { freelist, view } = this.db;
     const free: Span[] = [];
     freelist.forEachUnused((start, count) => free.push({ start, count }));
     const freeSpans = freelist.isComplete ? free : undefined;
-    return Job.runSync(verifySteps(this.file, view, { free: freeSpans })).problems;
+    return Job.runSync(verifySteps(this.file, view, { ...visitor, free: freeSpans })).problems;
   }
 }
 

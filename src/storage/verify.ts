@@ -57,8 +57,9 @@ export function* verifySteps(
   view: View,
   {
     observe,
+    visit: visitAlso,
     ...options
-  }: Omit<CheckOptions, "visit"> & { observe?: RecordObserver | undefined } = {},
+  }: CheckOptions & { observe?: RecordObserver | undefined } = {},
 ): BulkSteps<{ problems: string[]; sums: Checksums }> {
   const sums = { records: 0, metadata: 0 };
   try {
@@ -73,6 +74,7 @@ export function* verifySteps(
       // Without checksums, the best we can do is to make sure that the entry can be loaded.
       if (stored === undefined) decode(bucket, bytes, keyStart + keySize, valueSize);
       addEntry(sums, /* sign */ 1, bucket, bytes, keyStart, keySize, valueSize);
+      visitAlso?.(bucket, bytes, keyStart, keySize, valueSize);
       if (observe === undefined || bucket !== Bucket.key) return;
       const { main, sub } = readRevision(bytes, keyStart);
       try {

@@ -9,9 +9,8 @@ import { KeyedSet } from "../../base/keyed-map.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import type { Disk, File } from "../../io/io.ts";
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
-import type { View } from "../bolt/db.ts";
+import { ProtoError } from "../../wire/protobuf/reader.ts";
 import { DEFAULT_PAGE_SIZE } from "../bolt/page.ts";
-import { scanBucket } from "../bolt/scan.ts";
 import { checkDiskSpace } from "../disk-space.ts";
 import { Bucket, MetaKey, readRevision, TOMBSTONE_KEY_BYTES } from "../schema.ts";
 import { Store } from "../store.ts";
@@ -20,8 +19,8 @@ const HASH_BYTES = 32;
 /** @fixed Part of etcd's snapshot format. */
 const DATABASE_ALIGNMENT_BYTES = 512;
 const COPY_CHUNK_BYTES = 1024 * 1024;
-/** A Set holds at most 2^24 elements, so keys are spread over this number of sets. */
-const KEY_SET_COUNT = 64;
+/** A Set holds at most 2^24 elements, so the keys of a larger database need several. */
+const MAX_SET_KEYS = 1 << 23;
 const SYNC_EVERY_BYTES = 64 * COPY_CHUNK_BYTES;
 
 /** Thrown for an unusable backup. The messages match etcd's. */
@@ -102,51 +101,65 @@ export function openDatabase(file: File): Store {
  * @throws BackupError if the integrity check fails
  */
 export function backupStatus(store: Store): BackupStatus {
-  const problems = store.checkIntegrity();
+  let hash = 0;
+  const keys = new LiveKeys();
+  const problems = store.checkIntegrity({
+    visitBucket(name) {
+      hash = crc32c(latin1Bytes(name), 0, name.length, hash);
+    },
+    visit(bucket, bytes, keyStart, keySize, valueSize) {
+      hash = crc32c(bytes, keyStart, keyStart + keySize + valueSize, hash);
+      if (bucket === Bucket.key) keys.apply(bytes, keyStart, keySize, valueSize);
+    },
+  });
   if (problems.length > 0) {
     throw new BackupError(
       `snapshot file integrity check failed. ${problems.length} errors found.\n` +
         problems.join("\n"),
     );
   }
-  const { view } = store.db;
-  const version = view.bucket(Bucket.meta)?.get(MetaKey.storageVersion);
+  if (keys.error !== undefined) throw keys.error;
+  const version = store.db.view.bucket(Bucket.meta)?.get(MetaKey.storageVersion);
   return {
-    hash: hashAll(view),
-    ...countKeys(view),
+    hash,
+    revision: keys.revision,
+    totalKey: keys.count,
     totalSizeBytes: store.db.sizeBytes,
     version: version === undefined ? "" : byteText(version),
   };
 }
 
-function hashAll(view: View): number {
-  let crc = 0;
-  for (const name of view.bucketNames()) {
-    const nameBytes = latin1Bytes(name);
-    crc = crc32c(nameBytes, 0, nameBytes.length, crc);
-    scanBucket(view.bucket(name)!, /* from */ null, (bytes, keyStart, keySize, valueSize) => {
-      crc = crc32c(bytes, keyStart, keyStart + keySize + valueSize, crc);
-      return true;
-    });
-  }
-  return crc;
-}
+/** The keys that exist after the records so far. */
+class LiveKeys {
+  revision = 0;
+  /** Why the first malformed record was skipped. A failed integrity check explains it better. */
+  error: ProtoError | undefined;
+  /** Only the last set gets new keys. */
+  readonly #sets = [new KeyedSet<string>()];
+  readonly #record = new KeyValueView();
 
-function countKeys(view: View): { revision: number; totalKey: number } {
-  const keySets = Array.from({ length: KEY_SET_COUNT }, () => new KeyedSet<string>());
-  const record = new KeyValueView();
-  let revision = 0;
-  const bucket = view.bucket(Bucket.key);
-  if (bucket === undefined) return { revision, totalKey: 0 };
-  scanBucket(bucket, /* from */ null, (bytes, keyStart, keySize, valueSize) => {
-    revision = readRevision(bytes, keyStart).main;
-    const valueStart = keyStart + keySize;
-    viewKeyValue(bytes, valueStart, valueStart + valueSize, record);
+  get count(): number {
+    return this.#sets.reduce((sum, { size }) => sum + size, 0);
+  }
+
+  /** Applies an entry of the `key` bucket. */
+  apply(bytes: Uint8Array, keyStart: number, keySize: number, valueSize: number): void {
+    this.revision = readRevision(bytes, keyStart).main;
+    const record = this.#record;
+    try {
+      viewKeyValue(bytes, keyStart + keySize, keyStart + keySize + valueSize, record);
+    } catch (error) {
+      if (!(error instanceof ProtoError)) throw error;
+      this.error ??= error;
+      return;
+    }
     const key = latin1(bytes, record.keyStart, record.keyEnd);
-    const keys = keySets[(crc32c(bytes, record.keyStart, record.keyEnd, 0) >>> 0) % KEY_SET_COUNT]!;
-    if (keySize === TOMBSTONE_KEY_BYTES) keys.delete(key);
-    else keys.add(key);
-    return true;
-  });
-  return { revision, totalKey: keySets.reduce((sum, { size }) => sum + size, 0) };
+    const sets = this.#sets;
+    let at = 0;
+    while (at < sets.length - 1 && !sets[at]!.has(key)) at++;
+    if (keySize === TOMBSTONE_KEY_BYTES) sets[at]!.delete(key);
+    else if (sets[at]!.add(key).size >= MAX_SET_KEYS && at === sets.length - 1) {
+      sets.push(new KeyedSet());
+    }
+  }
 }

@@ -47,6 +47,8 @@ export interface CheckOptions {
     keySize: number,
     valueSize: number,
   ) => void;
+  /** Called before the pairs of each bucket, even of an empty one. Buckets come in key order. */
+  readonly visitBucket?: (bucket: string) => void;
 }
 
 /**
@@ -275,6 +277,7 @@ class StateChecker {
       const start = page.keyStart(i) + page.keySize(i);
       try {
         const { root, inline } = readBucketHeader(page.bytes, start, start + page.valueSize(i));
+        this.#options.visitBucket?.(name);
         if (inline === undefined) yield* this.checkBucket(name, root, depth + 1);
         else {
           this.#checkOrder(inline, /* low */ null, /* high */ null);
