@@ -51,10 +51,15 @@ export class Listing<Value = string> implements AsyncIterable<Entry<Value>> {
 
   /** @throws EtcdError `Compacted` if the revision is compacted during iteration */
   async *[Symbol.asyncIterator](): AsyncGenerator<Entry<Value>, void, undefined> {
+    for await (const page of this.#pages()) for (const entry of page) yield entry;
+  }
+
+  /** Iterating by page avoids several promises per entry. */
+  async *#pages(): AsyncGenerator<Iterable<Entry<Value>>, void, undefined> {
     const options = { ...this.#options, revision: this.#revision };
     for await (const { revision, kvs } of readPages(this.#scope, this.#prefix, options)) {
       this.#revision = revision;
-      for (const entry of this.#scope.entries(kvs, options)) yield entry;
+      yield this.#scope.entries(kvs, options);
     }
   }
 
@@ -64,7 +69,7 @@ export class Listing<Value = string> implements AsyncIterable<Entry<Value>> {
    */
   async toArray(): Promise<Entry<Value>[]> {
     const entries: Entry<Value>[] = [];
-    for await (const entry of this) entries.push(entry);
+    for await (const page of this.#pages()) for (const entry of page) entries.push(entry);
     return entries;
   }
 
@@ -74,7 +79,9 @@ export class Listing<Value = string> implements AsyncIterable<Entry<Value>> {
    */
   async toMap(): Promise<Map<string, Value>> {
     const values = new Map<string, Value>();
-    for await (const { key, value } of this) values.set(key, value);
+    for await (const page of this.#pages()) {
+      for (const { key, value } of page) values.set(key, value);
+    }
     return values;
   }
 }
