@@ -1,4 +1,4 @@
-// Replacements for `list.push(...more)` and `Math.max(...numbers)`, which overflow the stack at
+// Helpers for long lists. `list.push(...more)` and `Math.max(...numbers)` overflow the stack at
 // about 100,000 arguments.
 
 /** Appends all of `more` to `list`. */
@@ -21,4 +21,16 @@ export function minOf(
   let min = ceiling;
   for (const item of numbers) if (item < min) min = item;
   return min;
+}
+
+/** Binary search: returns the number of leading items for which `isBefore` holds. */
+export function partitionPoint<T>(list: readonly T[], isBefore: (item: T) => boolean): number {
+  let low = 0;
+  let high = list.length;
+  while (low < high) {
+    const middle = (low + high) >>> 1;
+    if (isBefore(list[middle]!)) low = middle + 1;
+    else high = middle;
+  }
+  return low;
 }

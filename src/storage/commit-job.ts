@@ -19,7 +19,7 @@ import type { Steps } from "../base/job.ts";
 import type { Clock } from "../io/io.ts";
 import type { TimeSlice } from "../io/job-queue.ts";
 import type { BackendMetrics } from "./backend-options.ts";
-import { type Batch, sortedChanges } from "./batch.ts";
+import { type Batch, sortChanges } from "./batch.ts";
 import type { Inode } from "./bolt/node.ts";
 import type { Run } from "./bolt/output.ts";
 import type { Tree } from "./bolt/tree.ts";
@@ -284,7 +284,7 @@ export function* fillFromBatch(
     tx.bucket(name, name === Bucket.key ? APPEND_FILL_FACTOR : undefined);
   for (const [name, changes] of batch.buckets) {
     const tree = tx.bucket(name);
-    for (const { bytes, keySize, deleted } of sortedChanges(changes)) {
+    for (const { bytes, keySize, deleted } of yield* sortChanges(changes)) {
       const valueSize = bytes.length - keySize;
       if (deleted) subtract(name, tree.delete(bytes, 0, keySize));
       else {

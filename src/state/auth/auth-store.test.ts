@@ -298,3 +298,23 @@ test("names from etcd 3.5 that are not UTF-8 keep their bytes, and match no vali
   Job.runSync(authStore.deleteRole("r") as Job);
   assert.equal(hex(s.store.get(Bucket.authUsers, name)), hex(stored(Uint8Array.of(0xfc))));
 });
+
+test("deleting a role rewrites only the users that have it, even after a restart", () => {
+  const s = new AuthFixture();
+  const { authStore } = s.state;
+  for (const role of ["rare", "common"]) authStore.addRole(role);
+  for (let at = 0; at < 2000; at++) {
+    const options = { noPassword: true };
+    authStore.addUser({ name: `u${at}`, password: "", hashedPassword: "", options });
+    authStore.grantRole(`u${at}`, "common");
+  }
+  for (const name of ["u1", "u2", "u3", "u4"]) authStore.grantRole(name, "rare");
+  authStore.revokeRole("u3", "rare");
+  authStore.deleteUser("u4");
+  for (const store of [s.restarted().state.authStore, authStore]) {
+    const job = store.deleteRole("rare") as Job;
+    assert.ok(job.step(), "the deletion took more than one step");
+    for (const name of ["u1", "u2", "u3"]) assert.deepEqual(store.user(name)!.roles, ["common"]);
+    assert.ok(!store.hasRole("u1", "rare") && store.hasRole("u1", "common"));
+  }
+});

@@ -16,18 +16,11 @@ import { encodeBase64, hashSync } from "bcryptjs";
 import { bytesOf, byteText } from "../../base/byte-text.ts";
 import { crc32c } from "../../base/crc32c.ts";
 import { GeneratorJob, type Job, type Steps } from "../../base/job.ts";
-import { KeyedMap } from "../../base/keyed-map.ts";
+import { KeyedMap, KeyedSet } from "../../base/keyed-map.ts";
 import { type Logger, silentLogger } from "../../base/log.ts";
-import { compareUtf8 } from "../../base/utf8-order.ts";
 import { AuthKey, Bucket, readUint64, uint64Bytes } from "../../storage/schema.ts";
 import { Errors } from "../../wire/errors.ts";
-import {
-  decodeUser,
-  encodeUser,
-  type Permission,
-  PermissionType,
-  type User as StoredUser,
-} from "../../wire/generated/messages/auth.ts";
+import { decodeUser, type Permission, PermissionType } from "../../wire/generated/messages/auth.ts";
 import type {
   AuthRoleRevokePermissionRequest,
   AuthUserAddRequest,
@@ -36,14 +29,8 @@ import type {
 import { Code, RpcError } from "../../wire/status.ts";
 import type { RecordStore } from "../mvcc/record-store.ts";
 import { visitEntries } from "../mvcc/visit-entries.ts";
-import {
-  decodeRole,
-  grantPermission,
-  isSameRange,
-  isValidRange,
-  keyRangeOf,
-  Role,
-} from "./role-permissions.ts";
+import { decodeRole, isValidRange, keyRangeOf, Role } from "./role-permissions.ts";
+import { User } from "./user.ts";
 
 /** The name of the user that must exist to enable authentication, and of the superuser role. */
 export const ROOT = "root";
@@ -53,8 +40,6 @@ export const NO_PASSWORD_USER_ERROR: RpcError = new RpcError(
   Code.Unknown,
   "auth: authentication failed, password was given for no password user",
 );
-
-type User = Omit<StoredUser, "roles"> & { readonly roles: readonly string[] };
 
 /** Notified of changes that affect tokens, cached passwords or open streams. */
 export interface AuthStoreListener {
@@ -76,8 +61,9 @@ export interface AuthStoreListener {
  */
 const MAX_NAME_BYTES = 32_768;
 
-/** The cost of visiting one user, or one of a user's roles, when a role is deleted. */
-const ROLE_COST_US = 1.25;
+/** The cost of rewriting a user when one of its roles is deleted, and of each byte of the user. */
+const USER_COST_US = 5;
+const USER_BYTE_COST_US = 0.005;
 
 /** The names of the permission types, indexed by enum value. */
 const PERMISSION_NAMES = Object.keys(PermissionType);
@@ -100,7 +86,9 @@ export class AuthStore {
   readonly #log: Logger;
   #users = new KeyedMap<string, User>();
   #roles = new KeyedMap<string, Role>();
-  /** The sum of `userChecksum` and `roleChecksum` over all users and roles, modulo 2^32. */
+  /** The names of the users that have a role, by role. No set is empty. */
+  #holders = new KeyedMap<string, KeyedSet<string>>();
+  /** The sum of the checksums of all users and roles, modulo 2^32. */
   #grantsChecksum = 0;
 
   /** Changes are logged with etcd's exact messages, because security monitoring matches on them. */
@@ -112,7 +100,10 @@ export class AuthStore {
   /** Loads all users and roles from `records`. Call `finishRestore` afterward. */
   *restore(records: Pick<AuthRecords, "get" | "forEach"> = this.#records): Steps {
     yield* visitEntries(records, Bucket.authUsers, (key, value) => {
-      this.#setUser(byteText(key), parseUser(value));
+      const name = byteText(key);
+      const user = User.of(decodeUser(value));
+      this.#setUser(name, user);
+      for (const role of user.roles) this.#addHolder(role, name);
     });
     yield* visitEntries(records, Bucket.authRoles, (key, value) => {
       this.#setRole(byteText(key), decodeRole(value));
@@ -136,6 +127,7 @@ export class AuthStore {
   adopt(other: AuthStore): void {
     this.#users = other.#users;
     this.#roles = other.#roles;
+    this.#holders = other.#holders;
     this.#grantsChecksum = other.#grantsChecksum;
     this.isEnabled = other.isEnabled;
     this.revision = other.revision;
@@ -165,7 +157,11 @@ export class AuthStore {
   }
 
   isRoot(name: string): boolean {
-    return this.#users.get(name)?.roles.includes(ROOT) === true;
+    return this.hasRole(name, ROOT);
+  }
+
+  hasRole(name: string, role: string): boolean {
+    return this.#holders.get(role)?.has(name) === true;
   }
 
   enable(): RpcError | null {
@@ -173,9 +169,8 @@ export class AuthStore {
       this.#log.info("authentication is already enabled; ignored auth enable request");
       return null;
     }
-    const root = this.#users.get(ROOT);
-    if (root === undefined) return Errors.RootUserNotExist;
-    if (!root.roles.includes(ROOT)) return Errors.RootRoleNotExist;
+    if (!this.#users.has(ROOT)) return Errors.RootUserNotExist;
+    if (!this.isRoot(ROOT)) return Errors.RootRoleNotExist;
     this.#records.put(Bucket.auth, AuthKey.enabled, ON);
     this.isEnabled = true;
     this.generation++;
@@ -216,7 +211,7 @@ export class AuthStore {
     if (this.#users.has(name)) return Errors.UserAlreadyExist;
     const password = options.noPassword ? NO_PASSWORD : decodePasswordHash(request);
     if (password === undefined) return NO_PASSWORD_USER_ERROR;
-    this.#saveUser(name, { name: bytesOf(name), password, roles: [], options });
+    this.#saveUser(name, User.of({ name: bytesOf(name), password, roles: [], options }));
     this.#incrementRevision();
     this.#log.info("added a user", { "user-name": name });
     return null;
@@ -227,6 +222,7 @@ export class AuthStore {
     const user = this.#users.get(name);
     if (user === undefined) return Errors.UserNotFound;
     this.#setUser(name, undefined);
+    for (const role of user.roles) this.#removeHolder(role, name);
     this.#records.delete(Bucket.authUsers, bytesOf(name));
     this.#incrementRevision();
     this.listener?.permissionsReduced();
@@ -242,7 +238,7 @@ export class AuthStore {
     const hasPassword = user.options?.noPassword !== true;
     const password = hasPassword ? decodePasswordHash(request) : NO_PASSWORD;
     if (password === undefined) return NO_PASSWORD_USER_ERROR;
-    this.#saveUser(name, { ...user, password });
+    this.#saveUser(name, user.withPassword(password));
     this.#incrementRevision();
     this.listener?.userChanged(name);
     const fields = { "user-name": name, "user-roles": user.roles };
@@ -254,11 +250,12 @@ export class AuthStore {
     const user = this.#users.get(name);
     if (user === undefined) return Errors.UserNotFound;
     if (role !== ROOT && !this.#roles.has(role)) return Errors.RoleNotFound;
-    if (user.roles.includes(role)) return null;
-    const roles = [...user.roles, role].sort(compareUtf8);
-    this.#saveUser(name, { ...user, roles });
+    if (this.hasRole(name, role)) return null;
+    const changed = user.withRole(role);
+    this.#saveUser(name, changed);
+    this.#addHolder(role, name);
     this.#incrementRevision();
-    const fields = { "user-name": name, "user-roles": roles, "added-role-name": role };
+    const fields = { "user-name": name, "user-roles": changed.roles, "added-role-name": role };
     this.#log.info("granted a role to a user", fields);
     return null;
   }
@@ -267,9 +264,8 @@ export class AuthStore {
     if (this.isEnabled && name === ROOT && role === ROOT) return Errors.InvalidAuthMgmt;
     const user = this.#users.get(name);
     if (user === undefined) return Errors.UserNotFound;
-    if (!user.roles.includes(role)) return Errors.RoleNotGranted;
-    const changed = withoutRole(user, role);
-    this.#saveUser(name, changed);
+    if (!this.hasRole(name, role)) return Errors.RoleNotGranted;
+    const changed = this.#takeRole(name, role);
     this.#incrementRevision();
     this.listener?.permissionsReduced();
     this.#log.info("revoked a role from a user", {
@@ -300,10 +296,8 @@ export class AuthStore {
   }
 
   *#removeRole(name: string): Steps {
-    for (const [userName, user] of this.#users) {
-      if (user.roles.includes(name)) this.#saveUser(userName, withoutRole(user, name));
-      yield (1 + user.roles.length) * ROLE_COST_US;
-    }
+    for (const userName of this.#holders.get(name) ?? [])
+      yield USER_COST_US + this.#takeRole(userName, name).record.length * USER_BYTE_COST_US;
     this.#setRole(name, undefined);
     this.#records.delete(Bucket.authRoles, bytesOf(name));
     this.#incrementRevision();
@@ -320,7 +314,7 @@ export class AuthStore {
     if (!isValidRange(keyRangeOf(permission))) return Errors.InvalidAuthMgmt;
     const role = this.#roles.get(name);
     if (role === undefined) return Errors.RoleNotFound;
-    this.#saveRole(name, new Role(role.name, grantPermission(role.permissions, permission)));
+    this.#saveRole(name, role.withPermission(permission));
     this.#incrementRevision();
     // A grant can also reduce access, for example by replacing READWRITE with READ.
     this.listener?.permissionsReduced();
@@ -336,10 +330,9 @@ export class AuthStore {
   revokePermission(request: AuthRoleRevokePermissionRequest): RpcError | null {
     const role = this.#roles.get(request.role);
     if (role === undefined) return Errors.RoleNotFound;
-    const revoked = keyRangeOf(request);
-    const remaining = role.permissions.filter((item) => !isSameRange(item, revoked));
-    if (remaining.length === role.permissions.length) return Errors.PermissionNotGranted;
-    this.#saveRole(request.role, new Role(role.name, remaining));
+    const changed = role.withoutPermission(keyRangeOf(request));
+    if (changed === undefined) return Errors.PermissionNotGranted;
+    this.#saveRole(request.role, changed);
     this.#incrementRevision();
     this.listener?.permissionsReduced();
     const fields = { "role-name": request.role, ...rangeFields(request) };
@@ -347,27 +340,43 @@ export class AuthStore {
     return null;
   }
 
-  /** Persists the user and caches a copy, because `user` may contain views into the log entry. */
+  /** Removes a role from a user that has it. Returns the changed user. */
+  #takeRole(name: string, role: string): User {
+    const changed = this.#users.get(name)!.withoutRole(role);
+    this.#saveUser(name, changed);
+    this.#removeHolder(role, name);
+    return changed;
+  }
+
+  #addHolder(role: string, name: string): void {
+    const holders = this.#holders.get(role) ?? new KeyedSet();
+    this.#holders.set(role, holders.add(name));
+  }
+
+  #removeHolder(role: string, name: string): void {
+    const holders = this.#holders.get(role);
+    if (holders?.delete(name) && holders.size === 0) this.#holders.delete(role);
+  }
+
   #saveUser(name: string, user: User): void {
-    const bytes = encodeUser({ ...user, roles: user.roles.map(bytesOf) });
-    this.#setUser(name, parseUser(bytes));
-    this.#records.put(Bucket.authUsers, user.name, bytes);
+    this.#setUser(name, user);
+    this.#records.put(Bucket.authUsers, user.name, user.record);
   }
 
   #saveRole(name: string, role: Role): void {
     this.#setRole(name, role);
-    this.#records.put(Bucket.authRoles, role.name, role.encode());
+    this.#records.put(Bucket.authRoles, role.name, role.record);
   }
 
   #setUser(name: string, user: User | undefined): void {
-    const change = userChecksum(user) - userChecksum(this.#users.get(name));
+    const change = (user?.checksum ?? 0) - (this.#users.get(name)?.checksum ?? 0);
     this.#grantsChecksum = (this.#grantsChecksum + change) >>> 0;
     if (user === undefined) this.#users.delete(name);
     else this.#users.set(name, user);
   }
 
   #setRole(name: string, role: Role | undefined): void {
-    const change = roleChecksum(role) - roleChecksum(this.#roles.get(name));
+    const change = (role?.checksum ?? 0) - (this.#roles.get(name)?.checksum ?? 0);
     this.#grantsChecksum = (this.#grantsChecksum + change) >>> 0;
     if (role === undefined) this.#roles.delete(name);
     else this.#roles.set(name, role);
@@ -380,28 +389,6 @@ export class AuthStore {
   }
 }
 
-function parseUser(bytes: Uint8Array): User {
-  const stored = decodeUser(bytes);
-  return { ...stored, roles: stored.roles.map(byteText) };
-}
-
-/** Omits the password, which each member of etcd 3.4 hashed with its own salt. */
-function userChecksum(user: User | undefined): number {
-  return user === undefined
-    ? 0
-    : crc32c(encodeUser({ name: user.name, roles: user.roles.map(bytesOf) }));
-}
-
-/** Ignores the order of the permissions, which depends on the Go release that sorted them. */
-function roleChecksum(role: Role | undefined): number {
-  if (role === undefined) return 0;
-  const seed = crc32c(role.name);
-  return role.permissions.reduce(
-    (sum, { message }) => (sum + crc32c(message, 0, message.length, seed)) >>> 0,
-    seed,
-  );
-}
-
 /** Returns an error if the user or role name is too long, otherwise null. */
 export function checkName(name: string): RpcError | null {
   return bytesOf(name).length > MAX_NAME_BYTES ? Errors.RequestTooLarge : null;
@@ -409,10 +396,6 @@ export function checkName(name: string): RpcError | null {
 
 function rangeFields({ key, rangeEnd }: Pick<Permission, "key" | "rangeEnd">) {
   return { key: Buffer.from(key).toString(), "range-end": Buffer.from(rangeEnd).toString() };
-}
-
-function withoutRole(user: User, role: string): User {
-  return { ...user, roles: user.roles.filter((item) => item !== role) };
 }
 
 /** Base64 as Go's standard encoding accepts it. */

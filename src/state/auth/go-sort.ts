@@ -11,7 +11,7 @@ const MAX_INSERTION_SORT = 12;
  * of three instead of a ninther (the median of three such medians).
  * @fixed Equal elements must end up in the same order as in Go.
  */
-const MIN_LONG_RANGE_LENGTH = 50;
+export const MIN_LONG_RANGE_LENGTH = 50;
 /**
  * The number of out-of-order pairs that partial insertion sort fixes before it gives up.
  * @fixed Equal elements must end up in the same order as in Go.

@@ -8,7 +8,7 @@ import { latin1 } from "../../base/latin1.ts";
 import { Errors } from "../../wire/errors.ts";
 import { RpcError } from "../../wire/status.ts";
 import type { Lease } from "../lease/leases.ts";
-import { type AuthStore, ROOT } from "./auth-store.ts";
+import type { AuthStore } from "./auth-store.ts";
 import { type Access, GrantedKeys, OPEN_END, type Role } from "./role-permissions.ts";
 
 class UserPermissions {
@@ -111,7 +111,7 @@ export class PermissionChecker {
     const authStore = this.#authStore;
     const user = authStore.user(username);
     if (user === undefined) return undefined;
-    const isRoot = user.roles.includes(ROOT);
+    const isRoot = authStore.isRoot(username);
     const roles: Role[] = [];
     for (const name of isRoot ? [] : user.roles) {
       const role = authStore.role(name);

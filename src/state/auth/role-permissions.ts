@@ -3,10 +3,12 @@
 // and is added otherwise.
 //
 // A role may have tens of thousands of permissions, and every grant rewrites the whole role. To
-// keep that fast, permissions stay encoded, and keys are held as strings, which compare faster than
-// bytes.
+// keep that fast, the record and the checksum are derived from the previous ones, and keys are held
+// as strings, which compare faster than bytes.
 
+import { crc32c } from "../../base/crc32c.ts";
 import { latin1 } from "../../base/latin1.ts";
+import { partitionPoint } from "../../base/lists.ts";
 import {
   encodePermission,
   encodeRole,
@@ -14,8 +16,9 @@ import {
   PermissionType,
 } from "../../wire/generated/messages/auth.ts";
 import { EMPTY_BYTES, Reader } from "../../wire/protobuf/reader.ts";
-import { goSort } from "./go-sort.ts";
+import { goSort, MIN_LONG_RANGE_LENGTH } from "./go-sort.ts";
 import { PermissionTree } from "./permission-tree.ts";
+import { spliceField } from "./splice-field.ts";
 
 export type Access = "read" | "write";
 
@@ -35,19 +38,80 @@ export interface RolePermission extends KeyRange {
   readonly message: Uint8Array;
 }
 
+/** A role never changes: a grant or a revocation returns a new one. */
 export class Role {
   readonly name: Uint8Array;
   readonly permissions: readonly RolePermission[];
   readonly #unions = new Map<Access, RangeUnion>();
+  #record: Uint8Array | undefined;
+  #checksum: number | undefined;
 
   constructor(name: Uint8Array, permissions: readonly RolePermission[]) {
     this.name = name;
     this.permissions = permissions;
   }
 
-  encode(): Uint8Array {
-    const keyPermission = this.permissions.map(({ message }) => message);
-    return encodeRole({ name: this.name, keyPermission });
+  /** What the bucket stores. */
+  get record(): Uint8Array {
+    const { name, permissions } = this;
+    this.#record ??= encodeRole({ name, keyPermission: permissions.map(({ message }) => message) });
+    return this.#record;
+  }
+
+  /** Ignores the order of the permissions, which depends on the Go release that sorted them. */
+  get checksum(): number {
+    if (this.#checksum === undefined) {
+      const seed = crc32c(this.name);
+      const add = (sum: number, item: RolePermission): number =>
+        (sum + checksumOf(item, seed)) >>> 0;
+      this.#checksum = this.permissions.reduce(add, seed);
+    }
+    return this.#checksum;
+  }
+
+  /** Adds `permission`, or replaces the entry for its range. */
+  withPermission(permission: Permission): Role {
+    const { permissions } = this;
+    const granted = decodePermission(encodePermission(permission));
+    const first = partitionPoint(permissions, ({ key }) => key < granted.key);
+    const found = permissions[first];
+    if (found !== undefined && isSameRange(found, granted)) return this.#splice(first, 1, granted);
+    // Permissions with equal keys must end up in the same order as with etcd's unstable Go sort. In
+    // a long list that is sorted but for its last item, that sort moves only this item.
+    if (permissions.length >= MIN_LONG_RANGE_LENGTH) {
+      const afterLast = partitionPoint(permissions, ({ key }) => key <= granted.key);
+      return this.#splice(afterLast, 0, granted);
+    }
+    const all = [...permissions, granted];
+    goSort(all, (a, b) => a.key < b.key);
+    return new Role(this.name, all);
+  }
+
+  /** Removes all entries for the range. Returns undefined if there is none. */
+  withoutPermission(range: KeyRange): Role | undefined {
+    const { permissions } = this;
+    const matches: number[] = [];
+    const first = partitionPoint(permissions, ({ key }) => key < range.key);
+    for (let at = first; permissions[at]?.key === range.key; at++)
+      if (isSameRange(permissions[at]!, range)) matches.push(at);
+    if (matches.length === 0) return undefined;
+    if (matches.length === 1) return this.#splice(matches[0]!, 1, undefined);
+    return new Role(
+      this.name,
+      permissions.filter((item) => !isSameRange(item, range)),
+    );
+  }
+
+  #splice(index: number, deleteCount: 0 | 1, added: RolePermission | undefined): Role {
+    const { name, permissions } = this;
+    const items = added === undefined ? [] : [added];
+    const role = new Role(name, permissions.toSpliced(index, deleteCount, ...items));
+    const splice = { index, deleteCount, inserted: added?.message };
+    role.#record = spliceField(this.record, PERMISSION_TAG >>> 3, splice);
+    const seed = crc32c(name);
+    const removed = deleteCount === 0 ? undefined : permissions[index];
+    role.#checksum = (this.checksum + checksumOf(added, seed) - checksumOf(removed, seed)) >>> 0;
+    return role;
   }
 
   /** Returns the keys that the role may access. */
@@ -62,6 +126,12 @@ export class Role {
     }
     return union;
   }
+}
+
+function checksumOf(permission: RolePermission | undefined, seed: number): number {
+  return permission === undefined
+    ? 0
+    : crc32c(permission.message, 0, permission.message.length, seed);
 }
 
 // Protobuf tags, `(field number << 3) | wire type`. The first two belong to `Role`, and the others
@@ -133,28 +203,8 @@ export function isValidRange({ key, rangeEnd }: KeyRange): boolean {
   return key !== "" && (rangeEnd === "" || rangeEnd === OPEN_END || key < rangeEnd);
 }
 
-export function isSameRange(a: KeyRange, b: KeyRange): boolean {
+function isSameRange(a: KeyRange, b: KeyRange): boolean {
   return a.key === b.key && a.rangeEnd === b.rangeEnd;
-}
-
-/**
- * Returns a copy of `permissions` with `permission` added, or replacing the entry for its range.
- */
-export function grantPermission(
-  permissions: readonly RolePermission[],
-  permission: Permission,
-): RolePermission[] {
-  const granted = decodePermission(encodePermission(permission));
-  const all = permissions.slice();
-  const found = permissions.findIndex(({ key }) => key >= granted.key);
-  if (found >= 0 && isSameRange(permissions[found]!, granted)) {
-    all[found] = granted;
-    return all;
-  }
-  all.push(granted);
-  // Permissions with equal keys must end up in the same order as with etcd's unstable Go sort.
-  goSort(all, (a, b) => a.key < b.key);
-  return all;
 }
 
 // The keys that a user may read or write through all their roles.
@@ -166,17 +216,21 @@ export function grantPermission(
 //   role a   ├────┤      ├─────────┤
 //   role b        ├──────┤                 together they cover ├──────────────┤
 //
-// Small unions are merged into one, because a user may have many roles. If a permission or a
-// request has an empty or inverted range (one whose end is not after its start), the check uses
-// `PermissionTree` instead, which reproduces etcd's behavior for such ranges.
+// Small unions are merged, one group per check, because a user may have many roles. If a permission
+// or a request has an empty or inverted range (one whose end is not after its start), the check
+// uses `PermissionTree` instead, which reproduces etcd's behavior for such ranges.
 
-/** The maximum number of ranges to merge. Merging them takes a fraction of a millisecond. */
-const MAX_MERGED_RANGES = 1000;
+/** The maximum number of ranges to merge in one check. That takes about a millisecond. */
+const MAX_MERGED_RANGES = 4000;
+/** A larger union is not merged, because each of the role's users would hold a copy of it. */
+const MAX_SMALL_UNION_RANGES = 32;
 
 export class GrantedKeys {
   readonly #roles: readonly Role[];
   readonly #access: Access;
-  readonly #unions: readonly RangeUnion[];
+  /** The first `#unmergedCount` are small, and have not been merged yet. */
+  #unions: readonly RangeUnion[];
+  #unmergedCount: number;
   readonly #isWellFormed: boolean;
   #tree: PermissionTree | undefined;
 
@@ -186,12 +240,15 @@ export class GrantedKeys {
     this.#access = access;
     const unions = roles.map((role) => role.keysFor(access));
     this.#isWellFormed = unions.every(({ isWellFormed }) => isWellFormed);
-    this.#unions = mergeSmall(unions);
+    const small = unions.filter(({ size }) => size > 0 && size <= MAX_SMALL_UNION_RANGES);
+    this.#unions = [...small, ...unions.filter(({ size }) => size > MAX_SMALL_UNION_RANGES)];
+    this.#unmergedCount = small.length;
   }
 
   /** Reports whether the user may access the key. */
   has(key: string): boolean {
     if (!this.#isWellFormed) return this.#asTree().has(key);
+    if (this.#unmergedCount > 1) this.#mergeGroup();
     for (const union of this.#unions)
       if (union.endOfRangeContaining(key) !== undefined) return true;
     return false;
@@ -201,6 +258,7 @@ export class GrantedKeys {
   covers(from: string, to: string): boolean {
     const isWellFormedRange = from !== "" && (to === "" || from < to);
     if (!isWellFormedRange || !this.#isWellFormed) return this.#asTree().covers(from, to);
+    if (this.#unmergedCount > 1) this.#mergeGroup();
     let at = from;
     for (;;) {
       let reached = at;
@@ -215,6 +273,15 @@ export class GrantedKeys {
     }
   }
 
+  #mergeGroup(): void {
+    const unions = this.#unions;
+    let count = 0;
+    for (let budget = MAX_MERGED_RANGES; budget > 0 && count < this.#unmergedCount; count++)
+      budget -= unions[count]!.size;
+    this.#unions = [...unions.slice(count), RangeUnion.of(unions.slice(0, count))];
+    this.#unmergedCount -= count;
+  }
+
   #asTree(): PermissionTree {
     if (this.#tree !== undefined) return this.#tree;
     const tree = new PermissionTree();
@@ -226,20 +293,6 @@ export class GrantedKeys {
     this.#tree = tree;
     return tree;
   }
-}
-
-function mergeSmall(unions: readonly RangeUnion[]): readonly RangeUnion[] {
-  const small: RangeUnion[] = [];
-  const large: RangeUnion[] = [];
-  let budget = MAX_MERGED_RANGES;
-  for (const union of unions) {
-    if (union.size > budget) large.push(union);
-    else if (union.size > 0) {
-      small.push(union);
-      budget -= union.size;
-    }
-  }
-  return small.length < 2 ? [...small, ...large] : [RangeUnion.of(small), ...large];
 }
 
 // A union of ranges, stored as sorted ranges that neither overlap nor touch. Each range is
