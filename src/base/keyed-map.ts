@@ -12,6 +12,9 @@
 //   digit or "#" first       "#s" and the string
 //   any other string         the string itself
 //
+// The classes wrap a table instead of extending it, because native code that is given a subclass,
+// such as `structuredClone` or `Set.prototype.union`, would read the substitutes as keys.
+//
 // Iteration is in insertion order, as in a Map, so the secret affects nothing but the timing. That
 // is why deterministic code may use these classes. A lint rule requires them (tools/lint/typed.js).
 
@@ -64,109 +67,132 @@ function keyOf(substitute: TableKey, longKeys: LongKeys | undefined): TableKey {
 }
 
 /** A Map whose operations take the same time whichever keys are chosen. */
-export class KeyedMap<Key extends TableKey, Value> extends Map<Key, Value> {
+export class KeyedMap<Key extends TableKey, Value> implements Map<Key, Value> {
+  /** Not a `#` field, so that `assert.deepEqual` and `util.inspect` see the contents. */
+  private readonly table = new Map<TableKey, Value>();
   /** Undefined while there are none, so that looking up a long key needs no digest. */
   #longKeys: LongKeys | undefined;
 
   constructor(entries?: Iterable<readonly [Key, Value]>) {
-    super();
     if (entries !== undefined) for (const [key, value] of entries) this.set(key, value);
   }
 
-  override get(key: Key): Value | undefined {
+  get size(): number {
+    return this.table.size;
+  }
+
+  get [Symbol.toStringTag](): string {
+    return "KeyedMap";
+  }
+
+  get(key: Key): Value | undefined {
     if (this.#longKeys === undefined && isLong(key)) return undefined;
-    return super.get(substituteOf(key) as Key);
+    return this.table.get(substituteOf(key));
   }
 
-  override has(key: Key): boolean {
+  has(key: Key): boolean {
     if (this.#longKeys === undefined && isLong(key)) return false;
-    return super.has(substituteOf(key) as Key);
+    return this.table.has(substituteOf(key));
   }
 
-  override set(key: Key, value: Value): this {
+  set(key: Key, value: Value): this {
     const substitute = substituteOf(key);
     if (isLong(key)) (this.#longKeys ??= new Map()).set(substitute, key);
-    return super.set(substitute as Key, value);
+    this.table.set(substitute, value);
+    return this;
   }
 
-  override delete(key: Key): boolean {
+  delete(key: Key): boolean {
     const substitute = substituteOf(key);
     if (this.#longKeys?.delete(substitute) && this.#longKeys.size === 0) this.#longKeys = undefined;
-    return super.delete(substitute as Key);
+    return this.table.delete(substitute);
   }
 
-  override clear(): void {
+  clear(): void {
     this.#longKeys = undefined;
-    super.clear();
+    this.table.clear();
   }
 
-  override keys(): MapIterator<Key> {
-    return mapped(super.keys(), (substitute) => keyOf(substitute, this.#longKeys) as Key);
+  keys(): MapIterator<Key> {
+    return mapped(this.table.keys(), (substitute) => keyOf(substitute, this.#longKeys) as Key);
   }
 
-  override entries(): MapIterator<[Key, Value]> {
-    return mapped(super.entries(), (entry) => {
-      entry[0] = keyOf(entry[0], this.#longKeys) as Key;
-      return entry;
+  values(): MapIterator<Value> {
+    return this.table.values();
+  }
+
+  entries(): MapIterator<[Key, Value]> {
+    return mapped(this.table.entries(), (entry) => {
+      entry[0] = keyOf(entry[0], this.#longKeys);
+      return entry as [Key, Value];
     });
   }
 
-  override [Symbol.iterator](): MapIterator<[Key, Value]> {
+  [Symbol.iterator](): MapIterator<[Key, Value]> {
     return this.entries();
   }
 
-  override forEach(visit: (value: Value, key: Key, map: Map<Key, Value>) => void): void {
+  forEach(visit: (value: Value, key: Key, map: Map<Key, Value>) => void): void {
     for (const [key, value] of this) visit(value, key, this);
   }
 }
 
 /** A Set whose operations take the same time whichever keys are chosen. */
-export class KeyedSet<Key extends TableKey> extends Set<Key> {
+export class KeyedSet<Key extends TableKey> implements Set<Key> {
+  private readonly table = new Set<TableKey>();
   #longKeys: LongKeys | undefined;
 
   constructor(keys?: Iterable<Key>) {
-    super();
     if (keys !== undefined) for (const key of keys) this.add(key);
   }
 
-  override has(key: Key): boolean {
-    return super.has(substituteOf(key) as Key);
+  get size(): number {
+    return this.table.size;
   }
 
-  override add(key: Key): this {
+  get [Symbol.toStringTag](): string {
+    return "KeyedSet";
+  }
+
+  has(key: Key): boolean {
+    return this.table.has(substituteOf(key));
+  }
+
+  add(key: Key): this {
     const substitute = substituteOf(key);
     if (isLong(key)) (this.#longKeys ??= new Map()).set(substitute, key);
-    return super.add(substitute as Key);
+    this.table.add(substitute);
+    return this;
   }
 
-  override delete(key: Key): boolean {
+  delete(key: Key): boolean {
     const substitute = substituteOf(key);
     this.#longKeys?.delete(substitute);
-    return super.delete(substitute as Key);
+    return this.table.delete(substitute);
   }
 
-  override clear(): void {
+  clear(): void {
     this.#longKeys = undefined;
-    super.clear();
+    this.table.clear();
   }
 
-  override values(): SetIterator<Key> {
-    return mapped(super.values(), (substitute) => keyOf(substitute, this.#longKeys) as Key);
+  values(): SetIterator<Key> {
+    return mapped(this.table.values(), (substitute) => keyOf(substitute, this.#longKeys) as Key);
   }
 
-  override keys(): SetIterator<Key> {
+  keys(): SetIterator<Key> {
     return this.values();
   }
 
-  override entries(): SetIterator<[Key, Key]> {
+  entries(): SetIterator<[Key, Key]> {
     return mapped(this.values(), (key): [Key, Key] => [key, key]);
   }
 
-  override [Symbol.iterator](): SetIterator<Key> {
+  [Symbol.iterator](): SetIterator<Key> {
     return this.values();
   }
 
-  override forEach(visit: (key: Key, sameKey: Key, set: Set<Key>) => void): void {
+  forEach(visit: (key: Key, sameKey: Key, set: Set<Key>) => void): void {
     for (const key of this) visit(key, key, this);
   }
 }
