@@ -44,8 +44,9 @@ export type JsonDialect = "3.5" | "3.7";
 /** Parser state for one open message. */
 interface Frame {
   readonly descriptor: MessageDescriptor;
-  readonly seen: Set<FieldDescriptor>;
-  readonly oneofs: Set<string>;
+  /** Arrays, because a body can have a million messages and a Set is slow to create. */
+  readonly seen: FieldDescriptor[];
+  readonly oneofs: string[];
   /** The field whose value comes next; undefined if it is unknown. */
   field: FieldDescriptor | undefined;
   /** True inside the brackets of a repeated field. */
@@ -147,8 +148,8 @@ export class JsonMessageReader implements JsonEvents {
     if (field === undefined) return;
     this.#name = token.hasEscape ? rawText(token) : `"${name}"`;
     this.#namePosition = { line: token.line, column: token.column };
-    if (frame.seen.has(field)) this.#fail(this.#namePosition, `duplicate field ${this.#name}`);
-    frame.seen.add(field);
+    if (frame.seen.includes(field)) this.#fail(this.#namePosition, `duplicate field ${this.#name}`);
+    frame.seen.push(field);
   }
 
   onScalar(token: Token): void {
@@ -226,8 +227,8 @@ export class JsonMessageReader implements JsonEvents {
   #enter(descriptor: MessageDescriptor, nesting: Nesting | undefined): void {
     this.#frames.push({
       descriptor,
-      seen: new Set(),
-      oneofs: new Set(),
+      seen: [],
+      oneofs: [],
       field: undefined,
       isInList: false,
       packed: undefined,
@@ -256,12 +257,12 @@ export class JsonMessageReader implements JsonEvents {
   /** Marks the field's oneof as set. If it is already set, records an error and returns false. */
   #claimOneof({ descriptor, oneofs }: Frame, { oneof }: FieldDescriptor): boolean {
     if (oneof === undefined) return true;
-    if (oneofs.has(oneof)) {
+    if (oneofs.includes(oneof)) {
       const message = `error parsing ${this.#name}, oneof ${descriptor.name}.${oneof} is already set`;
       this.#fail(this.#namePosition, message);
       return false;
     }
-    oneofs.add(oneof);
+    oneofs.push(oneof);
     return true;
   }
 
@@ -393,8 +394,32 @@ function writeScalar(
     default:
       break;
   }
+  const small = parseSmallInteger(token);
+  if (small >= 0) {
+    output.ensure(MAX_NUMBER_BYTES);
+    output.length = writeUint32(output.bytes, output.length, small);
+    return small === 0 ? "zero" : "set";
+  }
   const [min, max] = RANGES[field.type as keyof typeof RANGES];
   return writeInteger(output, parseInteger(text ?? rawText(token), min, max));
+}
+
+/** @fixed A number with this many digits fits every integer type. */
+const MAX_SMALL_DIGITS = 9;
+
+/** A fast path for a token with only a few digits, quoted or not. Returns -1 for any other. */
+function parseSmallInteger({ bytes, start, end }: Token): number {
+  const quotes = bytes[start] === QUOTE ? 1 : 0;
+  const digitCount = end - start - 2 * quotes;
+  if (digitCount === 0 || digitCount > MAX_SMALL_DIGITS) return -1;
+  let value = 0;
+  for (let at = start + quotes; at < end - quotes; at++) {
+    const digit = bytes[at]! - 0x30;
+    // A leading zero is invalid.
+    if (digit < 0 || digit > 9 || (value === 0 && at > start + quotes)) return -1;
+    value = value * 10 + digit;
+  }
+  return value;
 }
 
 const RANGES = {
