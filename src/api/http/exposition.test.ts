@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Counter, Family, Gauge, Histogram } from "../../base/metrics.ts";
-import { formatNumber, renderMetrics } from "./exposition.ts";
+import { formatNumber, gauges, histograms, renderMetrics } from "./exposition.ts";
 
 test("numbers are formatted as in the Go Prometheus client", () => {
   const cases: [number, string][] = [
@@ -53,4 +53,28 @@ b_seconds_count 4
 z_total 3
 `,
   );
+});
+
+test("a scrape shows what has changed since the previous one, under each name", () => {
+  const family = new Family(["type"], () => new Gauge());
+  const seconds = new Histogram([1]);
+  const scrape = (): string[] => {
+    const metrics = [
+      ...gauges({ a: ["", family], b: ["", family] }),
+      ...histograms({ c: ["", seconds] }),
+    ];
+    return [...renderMetrics(metrics, true)].join("").match(/^[abc].*/gm)!;
+  };
+  family.with("x").set(2);
+  assert.deepEqual(scrape(), scrape());
+  family.with("x").set(0);
+  seconds.observe(0.5);
+  assert.deepEqual(scrape(), [
+    'a{type="x"} 0',
+    'b{type="x"} 0',
+    'c_bucket{le="1"} 1',
+    'c_bucket{le="+Inf"} 1',
+    "c_sum 0.5",
+    "c_count 1",
+  ]);
 });

@@ -43,54 +43,79 @@ export function* renderMetrics(
   for (const metric of sorted) yield renderMetric(metric, includeNames);
 }
 
-function renderMetric(metric: Metric, includeNames: boolean): string {
-  const lines = [...samples(metric.name, metric.source, includeNames)];
-  if (lines.length === 0) return "";
-  return `# HELP ${metric.name} ${metric.help}\n# TYPE ${metric.name} ${metric.kind}\n${lines.join("")}`;
+function renderMetric({ name, help, kind, source }: Metric, includeNames: boolean): string {
+  const lines = seriesOf(name, source, includeNames).sort().join("");
+  return lines === "" ? "" : `# HELP ${name} ${help}\n# TYPE ${name} ${kind}\n${lines}`;
 }
 
-function* samples(name: string, source: MetricSource, includeNames: boolean): Iterable<string> {
+function seriesOf(name: string, source: MetricSource, includeNames: boolean): string[] {
   if (source instanceof Family) {
-    const children: string[] = [];
-    for (const { values, metric } of source.children()) {
-      const labels = source.labels.map((label, index) => [label, values[index] ?? ""]);
-      children.push(formatSeries(name, Object.fromEntries(labels), metric));
-    }
-    yield* children.sort();
-  } else if (typeof source === "function") {
-    const value = source(includeNames);
-    if (typeof value === "number") yield formatSeries(name, {}, { value });
-    else yield* Array.from(value, (sample) => formatSeries(name, sample.labels, sample)).sort();
-  } else {
-    yield formatSeries(name, {}, source);
+    const children: Iterable<Child> = source.children();
+    return Array.from(children, (child) => cachedSeries(name, source.labels, child));
   }
+  if (typeof source !== "function") return [cachedSeries(name, [], { values: [], metric: source })];
+  const value = source(includeNames);
+  if (typeof value === "number") return [formatSeries(name, "", { value })];
+  return Array.from(value, (sample) => {
+    const { labels } = sample;
+    return formatSeries(name, formatLabels(Object.keys(labels), Object.values(labels)), sample);
+  });
 }
 
 /** Label values by name, in the order in which they are printed. */
 type Labels = Readonly<Record<string, string>>;
 
-/**
- * Formats one series. For speed, a histogram's labels are formatted once and reused for all its
- * lines. A scrape has about 2,000 lines in total.
- */
-function formatSeries(name: string, labels: Labels, metric: Histogram | { value: number }): string {
-  const inner = Object.entries(labels)
-    .map(([label, text]) => `${label}="${escapeLabel(text)}"`)
-    .join(",");
-  const braced = inner === "" ? "" : `{${inner}}`;
-  if (!(metric instanceof Histogram)) return `${name}${braced} ${formatNumber(metric.value)}\n`;
-  const bucket = `${name}_bucket{${inner}${inner === "" ? "" : ","}le="`;
-  let lines = "";
-  let cumulative = 0;
-  for (const [index, bound] of metric.bounds.entries()) {
-    cumulative += metric.counts[index]!;
-    lines += `${bucket}${formatNumber(bound)}"} ${formatNumber(cumulative)}\n`;
+interface Child {
+  readonly values: readonly string[];
+  readonly metric: Counter | Gauge | Histogram;
+}
+
+interface RenderedSeries {
+  readonly name: string;
+  readonly labels: string;
+  /** A counter's or a gauge's value, or a histogram's count, when `text` was formatted. */
+  version: number;
+  text: string;
+}
+
+/** A scrape has about 2,000 lines, and few of them change from one scrape to the next. */
+const rendered = new WeakMap<Child["metric"], RenderedSeries>();
+
+function cachedSeries(name: string, labels: readonly string[], { values, metric }: Child): string {
+  let series = rendered.get(metric);
+  // A metric may be exported under two names.
+  if (series?.name !== name) {
+    series = { name, labels: formatLabels(labels, values), version: Number.NaN, text: "" };
+    rendered.set(metric, series);
   }
-  return (
-    `${lines}${bucket}+Inf"} ${formatNumber(metric.count)}\n` +
-    `${name}_sum${braced} ${formatNumber(metric.sum)}\n` +
-    `${name}_count${braced} ${formatNumber(metric.count)}\n`
+  const version = metric instanceof Histogram ? metric.count : metric.value;
+  if (series.version !== version) {
+    series.version = version;
+    series.text = formatSeries(name, series.labels, metric);
+  }
+  return series.text;
+}
+
+function formatLabels(names: readonly string[], values: readonly string[]): string {
+  return names.map((label, at) => `${label}="${escapeLabel(values[at] ?? "")}"`).join(",");
+}
+
+function formatSeries(name: string, labels: string, metric: Histogram | { value: number }): string {
+  const braced = labels === "" ? "" : `{${labels}}`;
+  if (!(metric instanceof Histogram)) return `${name}${braced} ${formatNumber(metric.value)}\n`;
+  const bucket = `${name}_bucket{${labels}${labels === "" ? "" : ","}le="`;
+  let cumulative = 0;
+  const lines = metric.bounds.map((bound, index) => {
+    cumulative += metric.counts[index]!;
+    return `${bucket}${formatNumber(bound)}"} ${formatNumber(cumulative)}\n`;
+  });
+  lines.push(
+    `${bucket}+Inf"} ${formatNumber(metric.count)}\n`,
+    `${name}_sum${braced} ${formatNumber(metric.sum)}\n`,
+    `${name}_count${braced} ${formatNumber(metric.count)}\n`,
   );
+  // `join` returns a flat string, which is faster to copy again than a concatenation.
+  return lines.join("");
 }
 
 const ESCAPED = /[\\\n"]/;
