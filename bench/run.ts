@@ -23,8 +23,8 @@ const DEFAULT_ROUNDS = 5;
 const DEFAULT_ROUND_SECONDS = 1.2;
 /** The settings of `--small`. */
 const SMALL = { rounds: 1, seconds: 0.5, scale: 0.1 };
-/** A group of the report is killed after this multiple of its usual duration. */
-const TIMEOUT_FACTOR = 3;
+/** A group of the report is killed after twice its usual duration and this much more. */
+const TIMEOUT_MARGIN_SECONDS = 120;
 /** Changes to these paths do not change the binaries that are measured. */
 const NOT_BUILT = ["bench", "docs", "test", "*.md"];
 
@@ -73,7 +73,7 @@ async function main(): Promise<void> {
     };
     const startMs = performance.now();
     const request = { name, bench, certificate, args: [...positionals, ...switches] };
-    const timeoutMs = results && TIMEOUT_FACTOR * 1000 * group.usualSeconds!;
+    const timeoutMs = results && 1000 * (2 * group.usualSeconds! + TIMEOUT_MARGIN_SECONDS);
     const { rows, isComplete } = await runGroup(request, timeoutMs);
     if (rows.length > 0) process.stdout.write(`\n${renderGroup(rows)}\n`);
     // Saved after each group, so that an interrupted run keeps its results.

@@ -1,12 +1,16 @@
 // Measures long-running operations: large ranges, counts, defragmentation and startup. Quorate
 // fills a data directory once, and each server runs on its own copy.
 
+import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { cpSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import { bytes } from "../../src/client/rpc/bytes.ts";
+import { Client } from "../../src/client/rpc/client.ts";
 import { type Bench, type Row, rowsFor } from "../analysis/rows.ts";
-import { alternate, capture, median, runLoad } from "../harness/loads.ts";
+import { alternate, capture, median, runLoad, startPacedPuts } from "../harness/loads.ts";
 import { binaryOf, KINDS, type Server, type ServerKind, startServer } from "../harness/servers.ts";
 
 const PORT = 25590;
@@ -14,6 +18,11 @@ const STARTS = 3;
 const RANGES = 5;
 const COUNTS = 200;
 const PARALLEL = 100;
+/** Keeps Quorate from defragmenting by itself before the measurement. */
+const NO_MAINTENANCE = "--auto-maintenance=off";
+const MAINTENANCE_TIMEOUT_MS = 60_000;
+/** The time for which puts run before an online defragmentation. */
+const HEAD_START_MS = 1000;
 
 type PerKind = Record<ServerKind, number[]>;
 
@@ -25,6 +34,8 @@ interface Data {
   /** The number of writes per key. */
   readonly rounds: number;
   readonly valueBytes: number;
+  /** If true, a scattered half of the keys is deleted and compacted. */
+  readonly isFragmented?: boolean;
 }
 
 /** Calls `measure` with a fresh copy of a filled data directory. */
@@ -37,11 +48,20 @@ async function withData<Result>(
 ): Promise<Result> {
   const templateDir = mkdtempSync(join(tmpdir(), "quorate-bench-full-"));
   const { binaries, tools } = bench;
-  const server = await startServer({ kind: "quorate", binaries, port: PORT, dataDir: templateDir });
+  const flags = data.isFragmented ? [NO_MAINTENANCE] : [];
+  const server = await startServer({
+    kind: "quorate",
+    binaries,
+    port: PORT,
+    dataDir: templateDir,
+    flags,
+  });
   const { keys, rounds, valueBytes } = data;
   const loadFlags = [`--keys=${keys}`, `--rounds=${rounds}`, `--val-size=${valueBytes}`];
   const target = [`--endpoint=${server.endpoint}`, "--clients=10", "--conns=10"];
+  if (data.isFragmented) loadFlags.push("--scatter");
   await capture(tools.load, ["fill", ...target, ...loadFlags]);
+  if (data.isFragmented) await fragment(server);
   await server.stop();
   const withCopy: WithCopy = (measure) => {
     const dataDir = `${templateDir}-copy`;
@@ -50,6 +70,24 @@ async function withData<Result>(
     return measure(dataDir).finally(() => rmSync(dataDir, { recursive: true }));
   };
   return use(withCopy).finally(() => rmSync(templateDir, { recursive: true }));
+}
+
+/** The load generator writes consecutive keys to the 50 directories ns0 to ns49. */
+async function fragment({ endpoint }: Server): Promise<void> {
+  const client = new Client({ endpoints: [endpoint] });
+  const options = { timeoutMs: MAINTENANCE_TIMEOUT_MS };
+  try {
+    for (let directory = 0; directory < 50; directory += 2) {
+      const [key, rangeEnd] = ["/", "0"].map((end) => bytes(`/registry/fill/ns${directory}${end}`));
+      const { deleted } = await client.kv.deleteRange({ key: key!, rangeEnd: rangeEnd! }, options);
+      assert.ok(deleted > 0, `ns${directory} has no keys`);
+    }
+    // A compaction keeps the tombstones of its own revision.
+    const { header } = await client.kv.put({ key: bytes("/last") });
+    await client.kv.compact({ revision: header!.revision, physical: true }, options);
+  } finally {
+    client.close();
+  }
 }
 
 /** Fills a data directory, and calls `measure` for each kind of server with a fresh copy. */
@@ -100,9 +138,9 @@ export async function measureReads(bench: Bench): Promise<Row[]> {
 async function rangeAll(bench: Bench, server: Server, kind: "drain" | "range"): Promise<number> {
   const target = [`--endpoint=${server.endpoint}`, "--clients=1", "--conns=1", "--total=1"];
   const output = await capture(bench.tools.load, [kind, ...target]);
-  const { bytes, p50, failed } = JSON.parse(output) as Record<string, number>;
+  const { bytes: sizeBytes, p50, failed } = JSON.parse(output) as Record<string, number>;
   if (failed !== 0) throw new Error("a range failed");
-  return bytes! / p50! / 1e6;
+  return sizeBytes! / p50! / 1e6;
 }
 
 /** Measures memory usage under concurrent large ranges. Skips etcd, which would need 20 GB. */
@@ -182,35 +220,44 @@ export async function measureRevisions(bench: Bench): Promise<Row[]> {
 }
 
 export async function measureDefragmentation(bench: Bench): Promise<Row[]> {
-  const data = { keys: 200_000, rounds: 1, valueBytes: 1024 };
+  const data = { keys: 200_000, rounds: 1, valueBytes: 1024, isFragmented: true };
   const samplesOf = await withData(bench, data, (withCopy) =>
-    alternate(bench.rounds, (kind) => withCopy((dataDir) => defragment(bench, kind, dataDir))),
+    alternate(bench.rounds, async (kind) => ({
+      ...(await withCopy((dataDir) => defragmentOnline(bench, kind, dataDir))),
+      offlineMs: await withCopy((dataDir) => defragmentOffline(bench, kind, dataDir)),
+    })),
   );
-  const row = rowsFor("Defragmentation of 200,000 keys of 1 KB");
+  const row = rowsFor("Defragmentation of 200,000 keys of 1 KB, half of them deleted");
   return [
-    row("online duration", "ms", samplesOf("onlineMs"), { maxRatio: 1.2 }),
-    row("offline duration", "ms", samplesOf("offlineMs"), { maxRatio: 1.2 }),
+    row("online duration at 200 puts/s", "ms", samplesOf("onlineMs"), { maxRatio: 1.2 }),
+    row("p99 put latency", "ms", samplesOf("p99Ms")),
     row("database size afterward", "MB", samplesOf("megabytes")),
+    row("offline duration", "ms", samplesOf("offlineMs"), { maxRatio: 1.2 }),
   ];
 }
 
-/** Defragments offline with etcdutl, and then online with the Defragment RPC. */
-async function defragment({ binaries }: Bench, kind: ServerKind, dataDir: string) {
+async function defragmentOffline({ binaries }: Bench, kind: ServerKind, dataDir: string) {
   const etcdutl = join(dirname(binaryOf(kind, binaries)), "etcdutl");
-  const offlineStartMs = performance.now();
+  const startMs = performance.now();
   await capture(etcdutl, ["defrag", "--data-dir", join(dataDir, "data")]);
-  const offlineMs = performance.now() - offlineStartMs;
-  const server = await startServer({ kind, binaries, port: PORT, dataDir });
-  const post = async (method: string): Promise<unknown> => {
-    const url = `http://${server.endpoint}/v3/maintenance/${method}`;
-    const response = await fetch(url, { method: "POST", body: "{}" });
-    if (!response.ok) throw new Error(await response.text());
-    return response.json();
-  };
-  const onlineStartMs = performance.now();
-  await post("defragment");
-  const onlineMs = performance.now() - onlineStartMs;
-  const { dbSize } = (await post("status")) as { dbSize: string };
+  return performance.now() - startMs;
+}
+
+async function defragmentOnline({ binaries, tools }: Bench, kind: ServerKind, dataDir: string) {
+  const flags = kind === "quorate" ? [NO_MAINTENANCE] : [];
+  const server = await startServer({ kind, binaries, port: PORT, dataDir, flags });
+  const client = new Client({ endpoints: [server.endpoint] });
+  const stopPuts = await startPacedPuts(tools.load, [
+    `--endpoint=${server.endpoint}`,
+    "--rate=200",
+  ]);
+  await sleep(HEAD_START_MS);
+  const startUnixMs = Date.now();
+  await client.maintenance.defragment({ timeoutMs: MAINTENANCE_TIMEOUT_MS });
+  const endUnixMs = Date.now();
+  const p99Ms = await stopPuts(startUnixMs, endUnixMs);
+  const { dbSize } = await client.maintenance.status();
+  client.close();
   await server.stop();
-  return { offlineMs, onlineMs, megabytes: Number(dbSize) / 1e6 };
+  return { onlineMs: endUnixMs - startUnixMs, p99Ms, megabytes: dbSize / 1e6 };
 }
