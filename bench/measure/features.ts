@@ -38,7 +38,7 @@ const DATASETS = [
 const SCALE = 10;
 const MAX_GROWTH = 12;
 /** V8 optimizes the code that it has seen running. Go needs no warm-up. */
-const WARM_UP_MS = 400;
+const WARM_UP_MS = { large: 1500, small: 200 };
 /** A round repeats a shorter feature, so that a single timer or collection does not decide it. */
 const MIN_ROUND_MS = 40;
 /** Both servers commit their writes to the database after 100 ms. */
@@ -149,7 +149,7 @@ async function measureDataset(
       await feature.prepare?.(contexts[kind]);
       return feature.command(contexts[kind]);
     };
-    if ("run" in feature) await run("quorate", WARM_UP_MS);
+    if ("run" in feature) await run("quorate", WARM_UP_MS[size > dataset.size ? "large" : "small"]);
     results.push(await alternate(rounds, run));
   }
   if (size === dataset.size) return results;

@@ -23,17 +23,15 @@ const grantLeases: Dataset["fill"] = async ({ side: { member }, size }) => {
   return () => each(size, (n) => lease.leaseRevoke({ id: leaseOf(n) }), 200);
 };
 
-const RENEWALS_IN_FLIGHT = 20;
 const RENEWALS: ServerFeature = {
   via: "gRPC",
   name: "Renew N leases",
   run: async ({ client }, { size }) => {
     const stream = await client.lease.leaseKeepAlive();
     try {
-      for (let first = 0; first < size; first += RENEWALS_IN_FLIGHT) {
-        for (let n = 0; n < RENEWALS_IN_FLIGHT; n++) stream.send({ id: leaseOf(first + n) });
-        for (let n = 0; n < RENEWALS_IN_FLIGHT; n++) assert.ok((await stream.next())!.ttl > 0);
-      }
+      // In one burst, as from etcd's client. Its proxy forwards renewals only twice a second.
+      for (let n = 0; n < size; n++) stream.send({ id: leaseOf(n) });
+      for (let n = 0; n < size; n++) assert.ok((await stream.next())!.ttl > 0);
     } finally {
       stream.cancel();
     }
