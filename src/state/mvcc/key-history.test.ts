@@ -129,6 +129,20 @@ test("KeyHistory matches the reference model under puts, deletes and compactions
   );
 });
 
+test("reading every revision of a long history visits a bounded number of nodes for each", () => {
+  const history = new KeyHistory();
+  history.ensureRow(0);
+  const count = 20_000;
+  for (let main = 1; main <= count; main++) history.put(0, main, 0);
+  let visited = 0;
+  for (let main = 1; main <= count; main++) {
+    assert.ok(history.find(0, main));
+    assert.equal(history.foundVersion, main);
+    visited += history.visitedNodeCount;
+  }
+  assert.ok(visited < 40 * count, `visited ${visited} nodes`);
+});
+
 function check(history: KeyHistory, naive: NaiveHistory, compacted: number, main: number): void {
   for (let at = Math.max(1, compacted); at <= main + 1; at++) {
     const expected = naive.find(at);

@@ -35,6 +35,7 @@
 // Results are returned in the `found*` fields to avoid allocating.
 
 import { assert } from "../../base/assert.ts";
+import { HistoryShortcuts, NODES_PER_SHORTCUT, type Shortcut } from "./history-shortcuts.ts";
 import { BLOCK_BITS, BLOCK_MASK, BLOCK_SLOTS } from "./slot-blocks.ts";
 
 /** Size of a row in doubles. `sub` and `list` are 32-bit words that share the fourth double. */
@@ -115,6 +116,7 @@ export class KeyHistory {
   /** The number of list nodes that the last lookup visited. */
   visitedNodeCount = 0;
 
+  readonly #shortcuts = new HistoryShortcuts();
   readonly #rows: Segment[] = [];
   readonly #nodes: Segment[] = [];
   /** Has an entry for each of `#nodes`. Node 0 counts as used, because 0 is the end of a list. */
@@ -197,37 +199,50 @@ export class KeyHistory {
     if (newest < atMain || (newest === atMain && words[2 * row + SUB]! < endSub))
       return this.findNewest(slot);
     this.isFoundNewest = false;
-    let created = doubles[row + CREATED]!;
-    let version = Math.abs(doubles[row + VERSION]!) - 1;
-    let node = words[2 * row + LIST]!;
+    const node = this.findNode(slot, atMain, endSub);
+    return node !== 0 && !this.isTombstoneNode(node);
+  }
+
+  /**
+   * Like `find`, but searches only the older revisions. Returns the node of the first visible one,
+   * which may be a tombstone, or 0.
+   */
+  findNode(slot: number, atMain: number, endSub: number): number {
+    const { doubles, words } = this.#rows[slot >>> BLOCK_BITS]!;
+    const row = (slot & BLOCK_MASK) * ROW_DOUBLES;
+    const start = this.#shortcuts.above(slot, atMain);
+    let created = start?.created ?? doubles[row + CREATED]!;
+    let version = start?.version ?? Math.abs(doubles[row + VERSION]!) - 1;
+    let node = start?.node ?? words[2 * row + LIST]!;
+    let added: Shortcut[] | undefined;
+    let count = 0;
     while (node !== 0) {
       const segment = this.#nodes[node >>> NODE_BITS]!;
       const at = (node & NODE_MASK) * NODE_DOUBLES;
       const main = segment.doubles[at]!;
       const sub = segment.words[2 * at + NODE_SUB]!;
+      count++;
+      if (main < atMain || (main === atMain && (sub & ~TOMBSTONE_FLAG) < endSub)) {
+        this.readNode(node);
+        this.foundCreateRevision = created;
+        this.foundVersion = version - 1;
+        break;
+      }
       node = segment.words[2 * at + NODE_NEXT]!;
-      this.visitedNodeCount++;
-      const isVisible = main < atMain || (main === atMain && (sub & ~TOMBSTONE_FLAG) < endSub);
       if (sub >= TOMBSTONE_FLAG) {
-        if (isVisible) return false;
         created = this.#mainOf(node);
         node = this.#nextOf(node);
         version = this.#mainOf(node);
         node = this.#nextOf(node);
-        continue;
-      }
-      version--;
-      if (isVisible) {
-        this.foundMainRevision = main;
-        this.foundSubRevision = sub;
-        this.foundCreateRevision = created;
-        this.foundVersion = version;
-        this.foundSizeBytes = segment.words[2 * at + NODE_SIZE]!;
-        this.foundChecksum = segment.words[2 * at + NODE_CHECKSUM]! | 0;
-        return true;
+      } else version--;
+      if (count % NODES_PER_SHORTCUT === 0 && main > atMain) {
+        added ??= [];
+        added.push({ main, node, created, version });
       }
     }
-    return false;
+    this.visitedNodeCount = count;
+    if (added !== undefined) this.#shortcuts.add(slot, atMain, added);
+    return node;
   }
 
   /**
@@ -277,6 +292,7 @@ export class KeyHistory {
   restoreVersion(slot: number, created: number, version: number): void {
     const { doubles } = this.#rows[slot >>> BLOCK_BITS]!;
     const row = (slot & BLOCK_MASK) * ROW_DOUBLES;
+    this.#shortcuts.drop(slot);
     doubles[row + CREATED] = created;
     doubles[row + VERSION] = version + 1;
   }
@@ -353,6 +369,7 @@ export class KeyHistory {
   clear(slot: number): void {
     const { doubles, words } = this.#rows[slot >>> BLOCK_BITS]!;
     const row = (slot & BLOCK_MASK) * ROW_DOUBLES;
+    this.#shortcuts.drop(slot);
     this.#releaseList(words[2 * row + LIST]!);
     doubles.fill(0, row, row + ROW_DOUBLES);
   }
@@ -365,6 +382,7 @@ export class KeyHistory {
   compact(slot: number, atMain: number): boolean {
     const { words } = this.#rows[slot >>> BLOCK_BITS]!;
     const row = (slot & BLOCK_MASK) * ROW_DOUBLES;
+    this.#shortcuts.drop(slot);
     if (this.findObsoleteTombstone(slot, atMain)) {
       this.foundMainRevision = this.visitedNodeCount = 0;
       return true;

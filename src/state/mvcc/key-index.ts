@@ -186,7 +186,7 @@ export class KeyIndex {
     this.#beforeChange(slot, main);
     this.history.put(slot, main, sub, replacedBytes, replacedChecksum);
     if (wasLive) return;
-    this.#order.adjustLiveCount(this.keyOf(slot), 1);
+    this.#order.adjustLiveCount(slot, 1);
     this.#countDeletedKey(slot, -1);
   }
 
@@ -201,7 +201,7 @@ export class KeyIndex {
     this.#beforeChange(slot, main);
     const wasLive = this.history.tombstone(slot, main, sub, replacedBytes, replacedChecksum);
     assert(wasLive, "deletion of a key that does not exist", main);
-    this.#order.adjustLiveCount(this.keyOf(slot), -1);
+    this.#order.adjustLiveCount(slot, -1);
     this.#countDeletedKey(slot, 1);
   }
 
@@ -281,7 +281,7 @@ export class KeyIndex {
     else history.restoreTombstone(slot, main, sub);
     if (wasLive !== tombstone) return;
     this.#countDeletedKey(slot, tombstone ? 1 : -1);
-    if (this.#keepsOrder) this.#order.adjustLiveCount(this.keyOf(slot), tombstone ? -1 : 1);
+    if (this.#keepsOrder) this.#order.adjustLiveCount(slot, tombstone ? -1 : 1);
   }
 
   /** Continues a restore after `finishRestore`. */
@@ -383,10 +383,9 @@ export class KeyIndex {
 
   #removeSlot(slot: number): void {
     assert(this.#hashedEnd === this.#loadedEnd, "key removed before the hash table was complete");
-    const key = this.keyOf(slot);
     this.#countDeletedKey(slot, -1);
-    this.#order.remove(key);
-    this.#table.remove(this.#table.hashText(key), slot);
+    this.#order.remove(slot);
+    this.#table.remove(this.#arena.hashAt(slot, this.#table), slot);
     this.history.clear(slot);
     this.#arena.clear(slot);
     this.#freeSlots.push(slot);

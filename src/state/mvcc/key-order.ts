@@ -340,8 +340,8 @@ export class KeyOrder {
   /**
    * Updates the live counts after a deleted key was created again (1) or a key was deleted (-1).
    */
-  adjustLiveCount(key: string, by: 1 | -1): void {
-    this.#seek(key, /* stayInLeaf */ true);
+  adjustLiveCount(slot: number, by: 1 | -1): void {
+    this.#seekSlot(slot);
     this.#addLive(by);
   }
 
@@ -353,8 +353,8 @@ export class KeyOrder {
   }
 
   /** Removes a key that is not live. */
-  remove(key: string): void {
-    this.#seek(key, /* stayInLeaf */ true);
+  remove(slot: number): void {
+    this.#seekSlot(slot);
     const group = this.#groups[this.#group]!;
     const leaf = group.leaves[this.#leaf]!;
     leaf.remove(this.#position);
@@ -448,6 +448,14 @@ export class KeyOrder {
       leafAt = 0;
     }
     return count;
+  }
+
+  /** Seeks to a slot that is in the tree. Bulk changes come in key order, and need no search. */
+  #seekSlot(slot: number): void {
+    const leaf = this.#groups[this.#group]?.leaves[this.#leaf];
+    const end = Math.min(leaf?.size ?? 0, this.#position + 2);
+    for (; this.#position < end; this.#position++) if (leaf!.slots[this.#position] === slot) return;
+    this.#seek(this.#keyOf(slot), /* stayInLeaf */ true);
   }
 
   /**

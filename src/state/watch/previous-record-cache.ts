@@ -1,6 +1,5 @@
-// Caches each key's last record during a history scan, for prev_kv. Without it, each lookup would
-// walk the key's history from the newest revision, so catching up on n revisions of one key would
-// be O(n²).
+// Caches each key's last record during a history scan, for prev_kv. Without it, each event would
+// read and verify its predecessor a second time, possibly from the disk.
 
 import { KeyedMap } from "../../base/keyed-map.ts";
 
