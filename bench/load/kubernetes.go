@@ -2,7 +2,6 @@
 // for one API server, and holds a watch on --prefix.
 //
 //	kube-update  updates --keys objects with compare-and-swap transactions
-//	kube-create  creates objects with the same transaction, and deletes them afterwards
 //	kube-list    lists the first 500 of the --keys objects
 //
 // A run creates any missing objects, ramps up, and then measures for --seconds. The measurement
@@ -59,11 +58,6 @@ func kubernetes(kind string, connections []*clientv3.Client) {
 			sent[worker]++
 			return objects[n].update(c, value)
 		}
-	case "kube-create":
-		var created atomic.Int64
-		send = func(c *clientv3.Client, _ int) error {
-			return (&object{key: podKey(int(created.Add(1)))}).update(c, value)
-		}
 	case "kube-list":
 		loadObjects(connections, *prefix, *keys, value)
 		watchers = nil
@@ -107,10 +101,6 @@ func kubernetes(kind string, connections []*clientv3.Client) {
 		"mainThreadMicros": slices.Max(mainThreads) / count * 1e6,
 	}))
 
-	if kind == "kube-create" {
-		_, err := connections[0].Delete(ctx, *prefix, clientv3.WithPrefix())
-		fail(err)
-	}
 	if kind != "kube-list" {
 		now, err := connections[0].Get(ctx, "/")
 		fail(err)

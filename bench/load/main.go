@@ -15,7 +15,7 @@
 //	application  use the client library as an application would (application.go)
 //	idle, behind, replay, expire     watch and lease workloads (watch.go)
 //	enable-auth, login, login-flood  authentication workloads (login.go)
-//	kube-update, kube-create, kube-list  the traffic of Kubernetes API servers (kubernetes.go)
+//	kube-update, kube-list           the traffic of Kubernetes API servers (kubernetes.go)
 //	kube-mix                         their writes at fixed rates (mix.go)
 //	pods, list-pods, sustained       the same without pauses, with compactions and lists (sustained.go)
 package main
@@ -107,7 +107,7 @@ func main() {
 	case "replay":
 		replay(connections[0])
 		return
-	case "kube-update", "kube-create", "kube-list":
+	case "kube-update", "kube-list":
 		kubernetes(kind, connections)
 		return
 	case "pods":
