@@ -119,7 +119,9 @@ function childIndex(branch: Page, main: number, high: number, low: number, sub: 
   const index = floorIndex(branch.searchIndex ?? buildSearchIndex(branch), main);
   if (index < 0) return 0;
   if (branch.searchIndex![index] !== main) return index;
-  // A key of this page has the same main revision, so the sub revision decides.
+  // A key of this page has the same main revision, so the sub revision decides. With large values,
+  // that is true of most records, and usually of only that key.
+  if (compareAt(branch, index, high, low, sub) <= 0) return index;
   const bound = lowerBound(branch, high, low, sub);
   if (bound < branch.count && compareAt(branch, bound, high, low, sub) === 0) return bound;
   return Math.max(bound - 1, 0);
