@@ -15,7 +15,8 @@
 
 import { constants, PerformanceObserver, performance } from "node:perf_hooks";
 import { getHeapStatistics, setFlagsFromString } from "node:v8";
-import { trimMemory } from "../io/libc.ts";
+import { bufferPool } from "../base/buffer-pool.ts";
+import { discardPages, trimMemory } from "../io/libc.ts";
 import {
   collectYoungGeneration,
   processMemory,
@@ -146,11 +147,15 @@ function onCollections(task: (hasFull: boolean) => void): void {
   observer.observe({ type: "gc" });
 }
 
-/** Calls malloc_trim when the growth of unaccounted memory suggests that enough has been freed. */
+/**
+ * Returns unused pooled buffers to the kernel, and calls malloc_trim when the growth of unaccounted
+ * memory suggests that enough has been freed.
+ */
 function startTrimming(): void {
   let minBytes = unaccountedMemoryBytes();
   const wasIdle = idlenessMeter();
   setInterval(() => {
+    discardPages(bufferPool.shrink());
     const idleTrimBytes = wasIdle() ? IDLE_TRIM_RATIO * rssBytes() : MIN_TRIM_BYTES;
     const bytes = unaccountedMemoryBytes();
     minBytes = Math.min(minBytes, bytes);

@@ -153,10 +153,29 @@ const HUGE_PAGE_BYTES = 2n << 20n;
  */
 export function preferHugePages(bytes: Uint8Array): void {
   if (process.platform !== "linux" || bytes.length < 2n * HUGE_PAGE_BYTES) return;
-  const madvise = libcFunction("int madvise(uintptr_t, size_t, int)");
-  const start = (addressOf(bytes) + HUGE_PAGE_BYTES - 1n) & -HUGE_PAGE_BYTES;
-  const end = (addressOf(bytes) + BigInt(bytes.length)) & -HUGE_PAGE_BYTES;
-  madvise(start, end - start, MADV_HUGEPAGE);
+  advise(bytes, HUGE_PAGE_BYTES, MADV_HUGEPAGE);
+}
+
+const MADV_DONTNEED = 4;
+
+/**
+ * Returns the memory of buffers that are garbage to the kernel, because an idle process may never
+ * collect them. Their contents are lost.
+ */
+export function discardPages(buffers: readonly Uint8Array[]): void {
+  if (process.platform !== "linux" || buffers.length === 0) return;
+  const pageBytes = BigInt(libcFunction("int getpagesize()")());
+  for (const bytes of buffers) advise(bytes, pageBytes, MADV_DONTNEED);
+}
+
+let madvise: LibcFunction | undefined;
+
+/** Gives the advice for the pages of `pageBytes` that are entirely inside `bytes`. */
+function advise(bytes: Uint8Array, pageBytes: bigint, advice: number): void {
+  madvise ??= libcFunction("int madvise(uintptr_t, size_t, int)");
+  const start = (addressOf(bytes) + pageBytes - 1n) & -pageBytes;
+  const end = (addressOf(bytes) + BigInt(bytes.length)) & -pageBytes;
+  if (start < end) madvise(start, end - start, advice);
 }
 
 let mallocTrim: LibcFunction | null | undefined;

@@ -1042,3 +1042,42 @@ test("closing releases the lock at any point of the background freelist scan", (
     h.reopen();
   }
 });
+
+/** Commits records that fill a chunk each, after `use` has seen the first in the open batch. */
+function commitChunks(use: (backend: Backend) => Uint8Array): string {
+  const harness = new Harness();
+  const { backend, world } = harness;
+  const value = (main: number): string => `${main}`.repeat(200_000);
+  harness.putRecord(1, 0, value(1));
+  const bytes = use(backend);
+  for (let main = 2; main <= 5; main++) {
+    harness.putRecord(main, 0, value(main));
+    backend.commit();
+    world.runFor(1000);
+  }
+  for (let main = 1; main <= 5; main++) assert.ok(harness.getRecord(main, 0) === value(main));
+  return text(bytes.subarray(100, 104));
+}
+
+test("a committed record's memory is reused, unless a reader has retained the record", () => {
+  const find = (use: "borrow" | "retain") => (backend: Backend) => {
+    assert.ok(backend.findRecord(1, 0, use));
+    return backend.foundBytes;
+  };
+  const scan = (backend: Backend): Uint8Array => {
+    backend.scanRecords(1, 0, () => true);
+    return backend.recordBuffer;
+  };
+  assert.notEqual(commitChunks(find("borrow")), "1111");
+  assert.equal(commitChunks(find("retain")), "1111");
+  assert.equal(commitChunks(scan), "1111");
+});
+
+test("a lent record stays valid after its commit, but earlier ones do not", () => {
+  const lendFrom = (revision: number) => (backend: Backend) => {
+    backend.lendRecords(() => revision);
+    return backend.recordBuffer;
+  };
+  assert.equal(commitChunks(lendFrom(1)), "1111");
+  assert.notEqual(commitChunks(lendFrom(2)), "1111");
+});

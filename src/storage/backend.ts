@@ -161,6 +161,14 @@ export class Backend {
   }
 
   /**
+   * A record's bytes in `recordBuffer` may be reused once it is committed. This keeps them valid
+   * while its main revision is at least `oldestRevision()`. There can be only one such borrower.
+   */
+  lendRecords(oldestRevision: () => number): void {
+    this.#queue.oldestLentRevision = oldestRevision;
+  }
+
+  /**
    * Supplies the checksum (see `recordChecksum`) of the record that was appended last.
    * If this method is not called, the commit computes the checksum.
    */

@@ -85,6 +85,8 @@ export class CommitQueue {
   liveChecksum = 0;
   /** See `Backend.requestId`. */
   requestId = 0;
+  /** See `Backend.lendRecords`. */
+  oldestLentRevision: () => number = () => Number.POSITIVE_INFINITY;
   checksums!: RunningChecksums;
   #isCommitting = false;
   /** Set by `close` in the failed state: called when no more writes are in flight. */
@@ -116,6 +118,8 @@ export class CommitQueue {
     this.checkpointId = hints.checkpointId;
     this.liveChecksum = hints.liveChecksum;
     this.requestId = hints.requestId;
+    // The records of dropped batches are never committed.
+    this.chunks.retainAll();
     this.#openBatch = this.#newBatch();
     this.#openBatch.mustCommit = missingBuckets.length > 0;
     this.#batches = [this.#openBatch];
@@ -426,6 +430,7 @@ export class CommitQueue {
     this.checksums.onCommitted();
     this.#missingBuckets = [];
     this.#batches = [this.#openBatch];
+    this.chunks.releaseCommitted(this.#openBatch.records.firstRevision, this.oldestLentRevision());
     this.#durableAppliedIndex = batch.appliedIndex;
     this.#lastRevision = Math.max(this.#lastRevision, batch.records.lastRevision);
     const callbacks = this.#committingCallbacks;

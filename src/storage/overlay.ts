@@ -51,7 +51,9 @@ export function findRecord(
     const { records, deletedRecords } = batches[i]!;
     if (main >= records.firstRevision) {
       const row = records.find(main, sub);
-      return row >= 0 && records.load(row, sub, found);
+      if (row < 0 || !records.load(row, sub, found)) return false;
+      if (use !== "borrow") records.retain(found);
+      return true;
     }
     if (!deletedRecords.isEmpty && deletedRecords.has(main, sub)) return false;
   }
@@ -95,6 +97,7 @@ export function scanRecords(
       const firstSub = Math.max(records.firstSubAt(row), main === fromMain ? fromSub : 0);
       for (let sub = firstSub; sub <= records.lastSubAt(row); sub++) {
         if (isDeleted(main, sub, i + 1) || !records.load(row, sub, found)) continue;
+        records.retain(found);
         if (!visit(main, sub, found.tombstone, found.bytes, found.start, found.end)) return;
       }
     }

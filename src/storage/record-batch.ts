@@ -4,15 +4,15 @@
 // has one record, and a binary search otherwise. The columns are split into blocks, because growing
 // a large array takes tens of milliseconds.
 //
-// Chunks are never moved or reused, so views into them stay valid, and a commit can fill each leaf
-// page with a single copy.
+// Chunks are never moved, so a commit can fill each leaf page with a single copy. A chunk is reused
+// once its records are committed, unless a reader has retained one of them (`ChunkAllocator`).
 //
 // A small request can write any amount, for example by deleting a prefix. The batch does not hold
 // such records. One row stands for a run of them, and a `RecordGenerator` produces each whenever it
 // is read or committed.
 
-import { allocUninitialized } from "../base/alloc.ts";
 import { assert } from "../base/assert.ts";
+import { bufferPool } from "../base/buffer-pool.ts";
 import type { FoundRecord } from "./revision-search.ts";
 import { REVISION_BYTES, TOMBSTONE_KEY_BYTES, writeRevision } from "./schema.ts";
 
@@ -60,21 +60,55 @@ interface Block {
   readonly checksums: Int32Array;
 }
 
-/** Memory for records. Batches share it, so that a small batch does not waste a chunk. */
+/**
+ * Memory for records. Batches share it, so that a small batch does not waste a chunk. Readers do
+ * not say when they drop a record, so a chunk that one has retained is left to the garbage collector.
+ */
 export class ChunkAllocator {
   /** The chunk that is being filled. `reserve` replaces it when it is full. */
   bytes: Uint8Array = new Uint8Array(0);
   #used = 0;
+  /** The main revision of the last record in `bytes`. */
+  #lastRevision = 0;
+  #isRetained = false;
+  /** The full chunks that no reader has retained, oldest first, and their last main revisions. */
+  readonly #reusable = new Map<Uint8Array, number>();
 
-  /** Reserves `lengthBytes` and returns their offset in `bytes`. */
-  reserve(lengthBytes: number): number {
+  /** Reserves `lengthBytes` for a record of revision `main`. Returns their offset in `bytes`. */
+  reserve(main: number, lengthBytes: number): number {
     if (this.#used + lengthBytes > this.bytes.length) {
-      this.bytes = allocUninitialized(Math.max(CHUNK_BYTES, lengthBytes));
+      if (!this.#isRetained) this.#reusable.set(this.bytes, this.#lastRevision);
+      this.bytes = bufferPool.acquire(Math.max(CHUNK_BYTES, lengthBytes));
       this.#used = 0;
+      this.#isRetained = false;
     }
+    this.#lastRevision = main;
     const at = this.#used;
     this.#used += lengthBytes;
     return at;
+  }
+
+  /** Keeps the records in `chunk` valid for as long as they are referenced. */
+  retain(chunk: Uint8Array): void {
+    if (chunk === this.bytes) this.#isRetained = true;
+    else this.#reusable.delete(chunk);
+  }
+
+  retainAll(): void {
+    this.#isRetained = true;
+    this.#reusable.clear();
+  }
+
+  /**
+   * Forgets the full chunks that end before `uncommittedRevision`, and reuses those of them that
+   * also end before `lentRevision`.
+   */
+  releaseCommitted(uncommittedRevision: number, lentRevision: number): void {
+    for (const [chunk, lastRevision] of this.#reusable) {
+      if (lastRevision >= uncommittedRevision) return;
+      this.#reusable.delete(chunk);
+      if (lastRevision < lentRevision) bufferPool.release(chunk);
+    }
   }
 }
 
@@ -99,7 +133,7 @@ export class RecordBatch {
   /** Appends a record. Returns the offset in `ChunkAllocator.bytes` at which to write its value. */
   reserve(main: number, sub: number, tombstone: boolean, valueBytes: number): number {
     const keySize = this.#countRecord(main, sub, tombstone, valueBytes);
-    const start = this.#allocator.reserve(keySize + valueBytes);
+    const start = this.#allocator.reserve(main, keySize + valueBytes);
     const { bytes } = this.#allocator;
     this.#addRow(main, sub, keySize, bytes, start, start + keySize + valueBytes);
     return writeRevision(bytes, start, main, sub, tombstone);
@@ -235,6 +269,11 @@ export class RecordBatch {
     found.start = found.keyStart + keySize;
     found.tombstone = tombstone;
     return true;
+  }
+
+  /** Keeps the record that `load` has put into `found` valid after the commit. */
+  retain(found: FoundRecord): void {
+    this.#allocator.retain(found.bytes);
   }
 
   /** Returns the checksum that was supplied for the row's record, or 0. */

@@ -5,7 +5,7 @@
 // Limits are global to the thread. Change them only while no member or store is in use, because
 // data structures rely on their sizes staying the same.
 
-import { BufferPool } from "../../src/base/buffer-pool.ts";
+import { bufferPool } from "../../src/base/buffer-pool.ts";
 import { SimRandom } from "../simulation/sim-random.ts";
 
 /**
@@ -66,8 +66,8 @@ export function setLimits(next: LimitSettings = {}): ReadonlyMap<string, number>
     const { length } = variables.filter(({ id }) => matches(id, key));
     if (length !== 1) throw new Error(`${key} matches ${length} limits`);
   }
-  // Otherwise, a run would depend on the buffer sizes of the run before it.
-  BufferPool.clearAll();
+  // The pool's own limits may change.
+  bufferPool.clear();
   settings = next;
   shrunk = new Map();
   assignedCount = 0;

@@ -9,7 +9,7 @@ import { runInNewContext } from "node:vm";
 import type { ProcessInfo } from "../../api/http/endpoints.ts";
 import type { Metric, Sample } from "../../api/http/exposition.ts";
 import { counters, gauges } from "../../api/http/exposition.ts";
-import { BufferPool } from "../../base/buffer-pool.ts";
+import { bufferPool } from "../../base/buffer-pool.ts";
 import { KeyedMap, KeyedSet } from "../../base/keyed-map.ts";
 import { redactSecrets } from "../../cli/redact.ts";
 import { blockBytesAsync } from "../../io/block-size.ts";
@@ -55,7 +55,7 @@ export const processMemory: ProcessMemory = {
     return { usedBytes, limitBytes: memoryLimitBytes(), heapUsedBytes, heapLimitBytes };
   },
   collectGarbage: () => {
-    BufferPool.clearAll();
+    bufferPool.clear();
     garbageCollector()();
     releaseBuffers();
     // V8 keeps the pages that it has just emptied, which can be half of a small container's memory.

@@ -5,6 +5,7 @@
 //      └──────────── canceled, deadline, connection lost ───────────▲
 
 import { readUint32, writeUint32 } from "../../base/big-endian.ts";
+import { bufferPool } from "../../base/buffer-pool.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import { ProtoError } from "../../wire/protobuf/reader.ts";
@@ -539,9 +540,11 @@ class MessageReader implements PartialMessage {
     const receivedBytes = this.receivedBytes + count;
     if (receivedBytes > this.#body.length) {
       const capacityBytes = Math.max(receivedBytes * GROWTH_FACTOR, MIN_BUFFER_BYTES);
-      const body = Buffer.allocUnsafeSlow(Math.min(capacityBytes, this.totalBytes));
-      body.set(this.#body.subarray(0, this.receivedBytes));
+      const old = this.#body;
+      const body = bufferPool.acquire(Math.min(capacityBytes, this.totalBytes));
+      body.set(old.subarray(0, this.receivedBytes));
       this.#setBody(body);
+      bufferPool.release(old);
     }
     this.#body.set(bytes.subarray(start, start + count), this.receivedBytes);
     this.receivedBytes = receivedBytes;
@@ -550,7 +553,8 @@ class MessageReader implements PartialMessage {
       this.#stream.connection.requestMemory.end(this);
       this.#setBody(EMPTY);
       this.#prefixBytes = 0;
-      this.#sink.onMessage(this.#prefix[0] === 1, body, 0, body.length);
+      this.#sink.onMessage(this.#prefix[0] === 1, body, 0, receivedBytes);
+      bufferPool.release(body);
     }
     return start + count;
   }

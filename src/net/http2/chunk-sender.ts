@@ -12,14 +12,6 @@ import type { ResponseFeeder, ResponseScheduler } from "./response-scheduler.ts"
 import type { SendQueue } from "./send-queue.ts";
 import type { Http2Stream } from "./stream.ts";
 
-/** The remainder of a streamed response, which `source` produces on demand. */
-export interface UnsentResponse {
-  readonly source: ResponseSource;
-  /** The source's memory, which is charged to the stream. */
-  readonly heldBytes: number;
-  remainingBytes: number;
-}
-
 export class ChunkSender implements ResponseFeeder {
   readonly #frames: FrameWriter;
   readonly #queue: SendQueue;

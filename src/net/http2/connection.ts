@@ -110,7 +110,7 @@ export class Http2Connection implements SenderOwner, OpenStreamsOwner, PingListe
     this.#account = context.budget.open(clientNetworkOf(socket.remoteAddress), this);
     this.#streams = new OpenStreams(this, context.clock, this.#account, this.#sender);
     this.#receiver = new Http2Receiver(context, this, this.#sender, this.#streams);
-    this.#reader = new FrameReader(this.#receiver);
+    this.#reader = new FrameReader(this.#receiver, "borrow");
     this.#keepalive = new Keepalive(context.limits, nowMs);
     this.#sendSettings();
     // `stallMeter.run` calls the handler and measures how long it blocks the event loop.

@@ -1,8 +1,8 @@
 // Splits a byte stream into HTTP/2 frames. A chunk may end anywhere, even inside the 9-byte frame
 // header. Complete frames are passed to the handler without copying. A frame that spans chunks is
-// copied into a buffer of exactly its size, because repeated concatenation would take quadratic
-// time.
+// copied into a buffer for its whole size, because repeated concatenation would take quadratic time.
 
+import { bufferPool } from "../../base/buffer-pool.ts";
 import { copyOf } from "../../base/copy-bytes.ts";
 import {
   ConnectionError,
@@ -18,7 +18,7 @@ import {
 const PAUSE_CHECK_BYTES = 1024;
 
 interface FrameHandler {
-  /** The payload is `bytes[start, end)`, valid only during the call. */
+  /** The payload is `bytes[start, end)`. See `PayloadUse` for how long it is valid. */
   onFrame(
     type: number,
     flags: number,
@@ -29,15 +29,21 @@ interface FrameHandler {
   ): void;
 }
 
+/** With "borrow", a payload is valid only during `onFrame`. Otherwise, for as long as its chunk. */
+type PayloadUse = "borrow" | "retain";
+
 export class FrameReader {
   readonly #handler: FrameHandler;
   readonly #header = Buffer.allocUnsafeSlow(FRAME_HEADER_BYTES);
   #headerBytesRead = 0;
   #payload: Uint8Array | null = null;
+  #payloadBytes = 0;
   #payloadBytesRead = 0;
+  readonly #isPooled: boolean;
 
-  constructor(handler: FrameHandler) {
+  constructor(handler: FrameHandler, use: PayloadUse = "retain") {
     this.#handler = handler;
+    this.#isPooled = use === "borrow";
   }
 
   /** Memory reserved for a partially received frame. */
@@ -75,10 +81,11 @@ export class FrameReader {
     const payload = this.#payload;
     if (payload === null) return at;
     at = this.#fillPayload(payload, chunk, at);
-    if (this.#payloadBytesRead < payload.length) return at;
+    if (this.#payloadBytesRead < this.#payloadBytes) return at;
     this.#payload = null;
     this.#headerBytesRead = 0;
-    this.#emit(this.#header, 0, payload, 0, payload.length);
+    this.#emit(this.#header, 0, payload, 0, this.#payloadBytes);
+    if (this.#isPooled) bufferPool.release(payload);
     return at;
   }
 
@@ -94,14 +101,15 @@ export class FrameReader {
     this.#header.set(chunk.subarray(start, start + count), this.#headerBytesRead);
     this.#headerBytesRead += count;
     if (this.#headerBytesRead === FRAME_HEADER_BYTES) {
-      this.#payload = Buffer.allocUnsafe(frameLength(this.#header, 0));
+      const length = (this.#payloadBytes = frameLength(this.#header, 0));
+      this.#payload = this.#isPooled ? bufferPool.acquire(length) : Buffer.allocUnsafe(length);
       this.#payloadBytesRead = 0;
     }
     return start + count;
   }
 
   #fillPayload(payload: Uint8Array, chunk: Uint8Array, start: number): number {
-    const count = Math.min(payload.length - this.#payloadBytesRead, chunk.length - start);
+    const count = Math.min(this.#payloadBytes - this.#payloadBytesRead, chunk.length - start);
     payload.set(chunk.subarray(start, start + count), this.#payloadBytesRead);
     this.#payloadBytesRead += count;
     return start + count;

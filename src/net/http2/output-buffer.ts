@@ -6,7 +6,8 @@
 // pool immediately if the kernel accepts the write synchronously (`writableLength` is 0), and
 // otherwise after the write completes.
 
-import { acquireOutputBuffer, BULK_BUFFER_BYTES, releaseOutputBuffer } from "../output-buffers.ts";
+import { bufferPool } from "../../base/buffer-pool.ts";
+import { acquireOutputBuffer, BULK_BUFFER_BYTES } from "../output-buffers.ts";
 
 /** The part of a socket that this file needs. */
 interface ByteSink {
@@ -72,12 +73,12 @@ export class OutputBuffer {
     if (length > 0 && length <= MAX_MOVED_BYTES && length + size <= BULK_BUFFER_BYTES) {
       this.bytes = acquireOutputBuffer(length + size);
       this.bytes.set(bytes.subarray(0, length));
-      releaseOutputBuffer(bytes);
+      bufferPool.release(bytes);
       return;
     }
     this.flush();
     if (this.bytes.length < size) {
-      releaseOutputBuffer(this.bytes);
+      bufferPool.release(this.bytes);
       // Return the buffers of completed writes to the pool first. TLS writes never complete
       // synchronously, but they have usually completed by the next event-loop iteration.
       if (this.#inFlight.length > 0 && this.#sink.writableLength === 0)
@@ -93,14 +94,14 @@ export class OutputBuffer {
     this.bytes = EMPTY;
     this.length = 0;
     if (this.#isClosed) {
-      releaseOutputBuffer(bytes);
+      bufferPool.release(bytes);
       return;
     }
     this.writtenBytes += length;
     this.#sink.write(bytes.subarray(0, length), this.onWritten);
     const backlogBytes = this.#sink.writableLength;
     if (backlogBytes === 0) {
-      releaseOutputBuffer(bytes);
+      bufferPool.release(bytes);
     } else {
       this.#inFlight.push(bytes);
       this.isBacklogged = backlogBytes > MAX_SOCKET_BACKLOG_BYTES;
@@ -118,7 +119,7 @@ export class OutputBuffer {
   }
 
   #releaseWrittenBuffers(): void {
-    for (const bytes of this.#inFlight) releaseOutputBuffer(bytes);
+    for (const bytes of this.#inFlight) bufferPool.release(bytes);
     this.#inFlight = [];
   }
 }

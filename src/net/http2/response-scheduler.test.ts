@@ -216,7 +216,7 @@ class SlowConnection {
   writableLength = 0;
   readonly #callbacks: (() => void)[] = [];
   readonly output = new OutputBuffer(this);
-  readonly #sender = new Http2Sender(
+  readonly sender = new Http2Sender(
     { onSent() {} },
     this.output,
     new Outbox(this.clock),
@@ -226,8 +226,8 @@ class SlowConnection {
   isSlow = true;
 
   constructor() {
-    this.#sender.peerInitialWindowBytes = 1 << 30;
-    this.#sender.tryAddWindow(1 << 30);
+    this.sender.peerInitialWindowBytes = 1 << 30;
+    this.sender.tryAddWindow(1 << 30);
   }
 
   write(bytes: Uint8Array, onWritten?: () => void): boolean {
@@ -243,7 +243,7 @@ class SlowConnection {
 
   open(id: number): Http2Stream {
     const connection = { account: { charge() {} } } as unknown as StreamConnection;
-    return new Http2Stream(id, connection, this.#sender);
+    return new Http2Stream(id, connection, this.sender);
   }
 
   /** Starts a streamed response. Each chunk takes `chunkMs`. Returns a live count of the chunks. */
@@ -255,7 +255,7 @@ class SlowConnection {
       this.clock.nowMs += chunkMs;
       return chunk;
     };
-    this.#sender.sendFrom(this.open(1), new Uint8Array(5), 1 << 29, { next, close() {} }, grpcOk);
+    this.sender.sendFrom(this.open(1), new Uint8Array(5), 1 << 29, { next, close() {} }, grpcOk);
     return progress;
   }
 }
@@ -289,7 +289,7 @@ test("a chunk never overtakes the queued rest of the previous one", () => {
   const connection = new SlowConnection();
   connection.isSlow = false;
   const stream = connection.open(1);
-  const { sender } = stream;
+  const { sender } = connection;
   const queuedAtEachChunk: number[] = [];
   let resume: (() => void) | undefined;
   const source: ResponseSource = {

@@ -3,8 +3,10 @@
 // queue. After sending for `SLICE_MS`, the queue yields to the event loop, and continues later as a
 // job in `clock.jobs.clients`.
 
+import { bufferPool } from "../../base/buffer-pool.ts";
 import { SLICE_MS } from "../../io/job-queue.ts";
 import { QUEUED_BYTES_SOFT_LIMIT, QUEUED_OVERHEAD_BYTES } from "../limits.ts";
+import { Backlog, type QueuedData, StreamQueue } from "./backlog.ts";
 import type { FrameWriter } from "./frame-writer.ts";
 import { DEFAULT_MAX_FRAME_BYTES } from "./frames.ts";
 import type { Outbox } from "./outbox.ts";
@@ -14,9 +16,9 @@ export class SendQueue {
   readonly #frames: FrameWriter;
   readonly #outbox: Outbox;
   readonly #onEmpty: (stream: Http2Stream) => void;
-  readonly #ready = new StreamQueue();
+  readonly #ready = new StreamQueue<Http2Stream>();
   /** Streams blocked on their own flow-control window. */
-  readonly #blocked = new StreamQueue();
+  readonly #blocked = new StreamQueue<Http2Stream>();
   /** Memory held by the queued data of all streams, including overhead. */
   #heldBytes = 0;
   /** True during `pump`, and while its continuation is queued. */
@@ -40,16 +42,19 @@ export class SendQueue {
     return this.#heldBytes > QUEUED_BYTES_SOFT_LIMIT;
   }
 
-  /** Queues `bytes`, which must not change afterwards, until the next `pump`. */
-  add(stream: Http2Stream, bytes: Uint8Array): void {
-    this.#charge(stream, bytes.length + QUEUED_OVERHEAD_BYTES);
+  /**
+   * Queues `bytes`, which must not change afterwards, until the next `pump`. If they are a part of
+   * `pooled`, that buffer is released once they are sent.
+   */
+  add(stream: Http2Stream, bytes: Uint8Array, pooled?: Uint8Array): void {
     // PING acks are normally delayed to share a write with a response. Stop delaying them now that
     // data is blocked, because clients use the acks to enlarge their flow-control windows.
     this.#frames.acks.release();
     if (!stream.headersSent) this.#frames.writeGrpcHead(stream);
     const backlog = ensureBacklog(stream);
     const queuedAtMs = this.#outbox.clock.monotonicMs();
-    const data: QueuedData = { bytes, queuedAtMs, offset: 0, next: null };
+    const data: QueuedData = { bytes, pooled, queuedAtMs, offset: 0, next: null };
+    this.#charge(stream, heldBytesOf(data));
     if (backlog.last === null) backlog.first = data;
     else backlog.last.next = data;
     backlog.last = data;
@@ -111,7 +116,7 @@ export class SendQueue {
     const { backlog } = stream;
     if (backlog === null) return;
     for (let data = backlog.first; data !== null; data = data.next) {
-      this.#charge(stream, -data.bytes.length - QUEUED_OVERHEAD_BYTES);
+      this.#charge(stream, -heldBytesOf(data));
     }
     backlog.unlink();
     backlog.first = null;
@@ -131,7 +136,7 @@ export class SendQueue {
   }
 
   /** Sends one frame of the stream. */
-  #sendFrame(stream: Http2Stream, backlog: Backlog): void {
+  #sendFrame(stream: Http2Stream, backlog: Backlog<Http2Stream>): void {
     const data = backlog.first;
     if (data === null) {
       this.#onEmpty(stream);
@@ -153,7 +158,8 @@ export class SendQueue {
     if (data.offset === data.bytes.length) {
       // Flood detection uses this count as a measure of the connection's useful work.
       this.#frames.responseCount++;
-      this.#charge(stream, -data.bytes.length - QUEUED_OVERHEAD_BYTES);
+      this.#charge(stream, -heldBytesOf(data));
+      if (data.pooled !== undefined) bufferPool.release(data.pooled);
       backlog.first = data.next;
       if (data.next === null) backlog.last = null;
     }
@@ -172,7 +178,7 @@ export class SendQueue {
    * If the stream has drained, schedules its `whenDrained` task. The task runs in the job queue
    * instead of synchronously, because one client frame can drain thousands of streams.
    */
-  #checkDrained(backlog: Backlog): void {
+  #checkDrained(backlog: Backlog<Http2Stream>): void {
     if (!isDrained(backlog)) return;
     this.#outbox.clock.jobs.clients.enqueue(() => {
       const task = backlog.drainedTask;
@@ -183,87 +189,14 @@ export class SendQueue {
   }
 }
 
-function isDrained({ drainedTask, sizeBytes, lowWaterBytes }: Backlog): boolean {
+function heldBytesOf({ bytes, pooled }: QueuedData): number {
+  return (pooled ?? bytes).length + QUEUED_OVERHEAD_BYTES;
+}
+
+function isDrained({ drainedTask, sizeBytes, lowWaterBytes }: Backlog<Http2Stream>): boolean {
   return drainedTask !== null && sizeBytes <= lowWaterBytes;
 }
 
-function ensureBacklog(stream: Http2Stream): Backlog {
+function ensureBacklog(stream: Http2Stream): Backlog<Http2Stream> {
   return (stream.backlog ??= new Backlog(stream));
-}
-
-// Per-stream backlogs and the queues that link them. A queue is an intrusive circular list with a
-// sentinel, so removing a stream and splicing two queues take constant time. That matters because a
-// client can block 65,536 streams and change all their windows with one frame.
-//
-//   ┌─► queue ◄─► stream 7 ◄─► stream 3 ◄─► stream 9 ◄─┐
-//   └─────────────────────────────────────────────────┘
-
-interface QueuedData {
-  readonly bytes: Uint8Array;
-  readonly queuedAtMs: number;
-  offset: number;
-  next: QueuedData | null;
-}
-
-class ListNode {
-  previous: ListNode = this;
-  next: ListNode = this;
-
-  /** True if this node is in a queue. For a queue's sentinel, true if the queue is not empty. */
-  get isLinked(): boolean {
-    return this.next !== this;
-  }
-
-  unlink(): void {
-    this.previous.next = this.next;
-    this.next.previous = this.previous;
-    this.previous = this.next = this;
-  }
-}
-
-/** One stream's queued data. Allocated lazily, because most streams never queue any. */
-export class Backlog extends ListNode {
-  readonly stream: Http2Stream;
-  first: QueuedData | null = null;
-  last: QueuedData | null = null;
-  sizeBytes = 0;
-  /**
-   * True if the stream was blocked by its own flow-control window. `unblockAll` does not clear this
-   * flag, so it can also be true for a stream in the ready queue.
-   */
-  isBlocked = false;
-  lowWaterBytes = 0;
-  drainedTask: (() => void) | null = null;
-
-  constructor(stream: Http2Stream) {
-    super();
-    this.stream = stream;
-  }
-}
-
-class StreamQueue extends ListNode {
-  add(backlog: Backlog): void {
-    backlog.previous = this.previous;
-    backlog.next = this;
-    this.previous.next = backlog;
-    this.previous = backlog;
-  }
-
-  takeFirst(): Backlog | null {
-    if (!this.isLinked) return null;
-    const first = this.next as Backlog;
-    first.unlink();
-    return first;
-  }
-
-  /** Moves all streams of `other` to the end of this queue. */
-  append(other: StreamQueue): void {
-    if (!other.isLinked) return;
-    const { next: first, previous: last } = other;
-    other.next = other.previous = other;
-    first.previous = this.previous;
-    this.previous.next = first;
-    last.next = this;
-    this.previous = last;
-  }
 }

@@ -6,7 +6,7 @@
 //   staged    The windows and the socket have room, but it needs several frames. It is encoded in
 //             a pooled buffer and copied into frames immediately, so it creates no garbage. A
 //             message that is already encoded skips that buffer (`trySendParts`).
-//   queued    There is no room, or the stream already has queued data. It gets its own buffer, and
+//   queued    There is no room, or the stream already has queued data. It keeps its buffer while
 //             `SendQueue` sends it frame by frame as the windows allow.
 //   streamed  It is too large to encode in one step. `ChunkSender` sends it chunk by chunk.
 //
@@ -14,7 +14,7 @@
 // requires them to be encoded in the order in which they are sent.
 
 import { assert } from "../../base/assert.ts";
-import { BufferPool } from "../../base/buffer-pool.ts";
+import { bufferPool } from "../../base/buffer-pool.ts";
 import type { ResponseSource } from "../../wire/rpc.ts";
 import { ChunkSender } from "./chunk-sender.ts";
 import { FrameWriter } from "./frame-writer.ts";
@@ -24,16 +24,14 @@ import type { Outbox } from "./outbox.ts";
 import { MAX_SOCKET_BACKLOG_BYTES, type OutputBuffer } from "./output-buffer.ts";
 import type { ResponseScheduler } from "./response-scheduler.ts";
 import { SendQueue } from "./send-queue.ts";
-import type { HeaderFields, Http2Stream, StreamEnding } from "./stream.ts";
-
-const stagingPool = new BufferPool();
+import type { HeaderFields, Http2Stream, StreamEnding, StreamSender } from "./stream.ts";
 
 export interface SenderOwner {
   /** Called when END_STREAM of `stream` was written. */
   onSent(stream: Http2Stream): void;
 }
 
-export class Http2Sender {
+export class Http2Sender implements StreamSender {
   /** The peer's SETTINGS_INITIAL_WINDOW_SIZE. */
   peerInitialWindowBytes: number = DEFAULT_WINDOW_BYTES;
   /** The buffer that contains the space returned by the latest `reserve` call. */
@@ -99,13 +97,9 @@ export class Http2Sender {
       this.buffer = frames.output.bytes;
       return at;
     }
-    if (fits && frames.output.pendingBytes + payloadBytes <= MAX_SOCKET_BACKLOG_BYTES) {
-      this.#path = "staged";
-      this.buffer = stagingPool.acquire(payloadBytes);
-    } else {
-      this.#path = "queued";
-      this.buffer = Buffer.allocUnsafeSlow(payloadBytes);
-    }
+    const hasRoom = fits && frames.output.pendingBytes + payloadBytes <= MAX_SOCKET_BACKLOG_BYTES;
+    this.#path = hasRoom ? "staged" : "queued";
+    this.buffer = bufferPool.acquire(payloadBytes);
     return 0;
   }
 
@@ -125,16 +119,17 @@ export class Http2Sender {
     const frames = this.#frames;
     if (this.#path === "direct") frames.commitData(stream, this.#reservedBytes);
     else {
-      const message = this.buffer;
+      const { buffer } = this;
+      const message = buffer.subarray(0, this.#reservedBytes);
       // Drop the buffer, so that an idle connection does not keep its last large message in memory.
       this.buffer = frames.output.bytes;
       if (this.#path === "queued") {
-        this.#enqueue(stream, message, ending);
+        this.#enqueue(stream, message, ending, buffer);
         return;
       }
       if (!stream.headersSent) frames.writeGrpcHead(stream);
-      frames.writeLargeData(stream, message.subarray(0, this.#reservedBytes));
-      stagingPool.release(message);
+      frames.writeLargeData(stream, message);
+      bufferPool.release(buffer);
     }
     if (ending === null) frames.scheduleFlush();
     else {
@@ -307,8 +302,13 @@ export class Http2Sender {
     return !this.#queue.isEmpty || !this.#chunkSender.isEmpty;
   }
 
-  #enqueue(stream: Http2Stream, bytes: Uint8Array, ending: StreamEnding | null): void {
-    this.#queue.add(stream, bytes);
+  #enqueue(
+    stream: Http2Stream,
+    bytes: Uint8Array,
+    ending: StreamEnding | null,
+    pooled?: Uint8Array,
+  ): void {
+    this.#queue.add(stream, bytes, pooled);
     stream.ending = ending;
     this.#queue.pump();
   }

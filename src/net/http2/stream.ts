@@ -7,12 +7,10 @@
 //                         └──── RST_STREAM, deadline, connection lost ────────▲
 
 import type { MemoryAccount } from "../../io/shared-budget.ts";
-import type { ClientInfo } from "../../wire/rpc.ts";
-import type { UnsentResponse } from "./chunk-sender.ts";
+import type { ClientInfo, ResponseSource } from "../../wire/rpc.ts";
+import type { Backlog } from "./backlog.ts";
 import { DEFAULT_WINDOW_BYTES, type ErrorCode } from "./frames.ts";
 import type { RequestMemory } from "./request-memory.ts";
-import type { Backlog } from "./send-queue.ts";
-import type { Http2Sender } from "./sender.ts";
 
 /** Receives a stream's events. `bytes` is valid only until `onData` returns. */
 export interface StreamSink {
@@ -41,6 +39,35 @@ export interface StreamConnection {
   nowMs(): number;
 }
 
+/** What a stream and its sink need from the connection's sending half. See sender.ts. */
+export interface StreamSender {
+  readonly peerInitialWindowBytes: number;
+  readonly buffer: Uint8Array;
+  reserve(stream: Http2Stream, payloadBytes: number): number;
+  reserveScratch(payloadBytes: number): number;
+  commit(stream: Http2Stream, ending: StreamEnding | null): void;
+  sendHead(stream: Http2Stream, fields: HeaderFields): void;
+  trySendParts(stream: Http2Stream, parts: readonly Uint8Array[], payloadBytes: number): boolean;
+  sendData(stream: Http2Stream, bytes: Uint8Array): void;
+  sendFrom(
+    stream: Http2Stream,
+    prefix: Uint8Array,
+    sizeBytes: number,
+    source: ResponseSource,
+    ending: StreamEnding,
+  ): void;
+  end(stream: Http2Stream, ending: StreamEnding): void;
+  whenDrained(stream: Http2Stream, lowWaterBytes: number, task: () => void): void;
+}
+
+/** The remainder of a streamed response, which `source` produces on demand. */
+interface UnsentResponse {
+  readonly source: ResponseSource;
+  /** The source's memory, which is charged to the stream. */
+  readonly heldBytes: number;
+  remainingBytes: number;
+}
+
 export type HeaderFields = readonly (readonly [string, string])[];
 
 /**
@@ -63,7 +90,7 @@ export class Http2Stream implements TableEntry {
   /** The next stream in the same hash bucket of the `StreamTable` (see below). */
   nextInSlot: TableEntry | null = null;
   readonly connection: StreamConnection;
-  readonly sender: Http2Sender;
+  readonly sender: StreamSender;
   sink: StreamSink = discardSink;
 
   // Each field below is written by one class only; others may read it.
@@ -96,11 +123,11 @@ export class Http2Stream implements TableEntry {
   /** How the stream ends once its data is sent. Written by the Http2Sender. */
   ending: StreamEnding | null = null;
   /** Written by the SendQueue. */
-  backlog: Backlog | null = null;
+  backlog: Backlog<Http2Stream> | null = null;
   /** Written by the ChunkSender. */
   unsentResponse: UnsentResponse | null = null;
 
-  constructor(id: number, connection: StreamConnection, sender: Http2Sender) {
+  constructor(id: number, connection: StreamConnection, sender: StreamSender) {
     this.id = id;
     this.connection = connection;
     this.sender = sender;

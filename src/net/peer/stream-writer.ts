@@ -4,9 +4,10 @@
 // size.
 
 import type { Socket } from "node:net";
+import { bufferPool } from "../../base/buffer-pool.ts";
 import type { Counter } from "../../base/metrics.ts";
 import type { Message } from "../../wire/generated/messages/raft.ts";
-import { acquireOutputBuffer, releaseOutputBuffer } from "../output-buffers.ts";
+import { acquireOutputBuffer } from "../output-buffers.ts";
 import { hexId } from "./compatibility.ts";
 import { networkErrorText } from "./network-error.ts";
 import type { PeerActivity } from "./peer-activity.ts";
@@ -323,7 +324,7 @@ export class ChunkedOutput implements FrameOutput {
     }
     this.#writtenBytes += length + data.length + TAIL_BYTES;
     if (this.#sink.writableLength === 0) {
-      releaseOutputBuffer(bytes);
+      bufferPool.release(bytes);
       return;
     }
     this.#queuedFrames += frameCount;
@@ -335,7 +336,7 @@ export class ChunkedOutput implements FrameOutput {
     while (writes.length > 0 && writes[0]!.endOffset <= this.acceptedBytes) {
       const { frameCount, buffer } = writes.shift()!;
       this.#queuedFrames -= frameCount;
-      releaseOutputBuffer(buffer);
+      bufferPool.release(buffer);
     }
   }
 }

@@ -8,7 +8,7 @@
 // Services are the components with background activity. Raft is not one of them, so a quarantined
 // member (one whose database is corrupted) stops all services but keeps voting.
 
-import { BufferPool } from "../../base/buffer-pool.ts";
+import { bufferPool } from "../../base/buffer-pool.ts";
 import type { CorruptionError } from "../../base/corruption-error.ts";
 import type { Logger } from "../../base/log.ts";
 import { every } from "../../io/every.ts";
@@ -215,8 +215,8 @@ export class Lifecycle {
     wal.close();
     yield* this.#awaitClosedFiles();
     this.#deps.disk.unguard();
-    // Release the pools, because an application that embeds the member keeps running.
-    BufferPool.clearAll();
+    // Empty the pool, because an application that embeds the member keeps running.
+    bufferPool.clear();
     done();
   }
 

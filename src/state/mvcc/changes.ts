@@ -71,7 +71,7 @@ export class TxnChanges {
 
 /**
  * Called once for each transaction that changed something, before its revision becomes current.
- * `changes` is reused afterward, so copy its arrays to retain them. The record bytes are immutable
- * and need no copy.
+ * `changes` is reused afterward, so copy its arrays to retain them. The record bytes are lent: see
+ * `RecordStore.lendRecords`.
  */
 export type ChangesHook = (changes: TxnChanges) => void;

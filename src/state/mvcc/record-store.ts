@@ -33,6 +33,11 @@ export interface RecordStore {
   /** The buffer that holds the last reserved record. Each `reserveRecord` may change it. */
   readonly recordBuffer: Uint8Array;
   /**
+   * Keeps the bytes of appended records valid while their main revision is at least
+   * `oldestRevision()`. A store that never reuses `recordBuffer` lacks this method.
+   */
+  lendRecords?(oldestRevision: () => number): void;
+  /**
    * Appends a record without holding its value in memory. `generator` produces it whenever it is
    * needed, as long as `firstGeneratedRevision` is at most `main`.
    */

@@ -8,7 +8,7 @@
 // An event has at most two encodings, without and with prev_kv. They are appended to one buffer
 // (the arena), so one watcher group's events are usually contiguous.
 
-import { BufferPool } from "../../base/buffer-pool.ts";
+import { bufferPool } from "../../base/buffer-pool.ts";
 import { endLoan } from "../../base/loans.ts";
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
 import {
@@ -29,7 +29,6 @@ const PREV_KV_TAG = (3 << 3) | 2;
 const MOD_REVISION_TAG = 3 << 3;
 
 const ARENA_BYTES = 64 * 1024;
-const largerArenas = new BufferPool();
 /**
  * If a batch has at most this many events and its records are small, `clear` does not truncate the
  * arrays that refer to the records. The stale references keep little memory alive, and the next
@@ -113,7 +112,7 @@ export class EventBatch {
     this.incompleteRevision = 0;
     endLoan(this.arena, this.#arenaUsedBytes);
     this.#arenaUsedBytes = 0;
-    if (this.arena !== this.#defaultArena) largerArenas.release(this.arena);
+    if (this.arena !== this.#defaultArena) bufferPool.release(this.arena);
     this.arena = this.#defaultArena;
   }
 
@@ -180,7 +179,9 @@ export class EventBatch {
   #ensureArenaSpace(sizeBytes: number): void {
     const needed = this.#arenaUsedBytes + sizeBytes;
     if (needed <= this.arena.length) return;
-    this.arena = largerArenas.grow(this.arena, this.#arenaUsedBytes, needed);
+    const old = this.arena;
+    this.arena = bufferPool.grow(old, this.#arenaUsedBytes, needed);
+    if (old !== this.#defaultArena) bufferPool.release(old);
   }
 
   /**

@@ -3,6 +3,7 @@
 // listeners. If the queue overflows, its events are dropped and all listeners are told to re-read
 // their keys.
 
+import { copyOf } from "../../base/copy-bytes.ts";
 import { IntervalTree } from "../../base/interval-tree.ts";
 import { KeyedMap } from "../../base/keyed-map.ts";
 
@@ -79,7 +80,7 @@ export class KeyListeners {
     return this.#queueHead < this.#queue.length;
   }
 
-  /** Queues the event for its listeners, which `step` calls. */
+  /** Queues a copy of the event for its listeners, which `step` calls. */
   enqueue(event: KeyEvent): void {
     const found = this.#found;
     found.length = 0;
@@ -87,8 +88,13 @@ export class KeyListeners {
     if (exact !== undefined) found.push(exact);
     this.#ranges.find(event.key, found);
     if (found.length === 0) return;
-    if (this.#queue.length - this.#queueHead >= MAX_QUEUED_EVENTS) this.invalidateAll();
-    else for (const set of found) this.#queue.push(newNotification(set, event));
+    if (this.#queue.length - this.#queueHead >= MAX_QUEUED_EVENTS) {
+      this.invalidateAll();
+      return;
+    }
+    const bytes = copyOf(event.bytes, event.start, event.end);
+    const copy = { ...event, bytes, start: 0, end: bytes.length };
+    for (const set of found) this.#queue.push(newNotification(set, copy));
   }
 
   /** Replaces the queue with a null event for every listener. */

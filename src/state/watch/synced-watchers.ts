@@ -65,6 +65,8 @@ export class SyncedWatchers implements DeliveryGate {
     this.#limits = deps.limits;
     this.#hooks = deps.hooks;
     this.#fanOut = new FanOut(deps.mvcc, deps.limits, "changes");
+    // The fan-out and the queue have views of the records of unsent events.
+    deps.mvcc.records.lendRecords?.(() => this.oldestUnsentRevision);
   }
 
   /** The number of events that are being delivered or are waiting for the next flush. */

@@ -2,8 +2,7 @@
 // Pages that are adjacent in the file are built adjacently in memory, so each run takes a single
 // write.
 
-import { allocUninitialized } from "../../base/alloc.ts";
-import { BufferPool } from "../../base/buffer-pool.ts";
+import { bufferPool } from "../../base/buffer-pool.ts";
 import { PageSet, type Span } from "./free-pages.ts";
 import type { Freelist } from "./freelist.ts";
 import type { Meta } from "./meta.ts";
@@ -206,7 +205,6 @@ export class PageOutput {
 
 /** The block size. A 1 MiB write costs the main thread no more than a 4 KiB write. */
 const BLOCK_BYTES = 1 << 20;
-const blockPool = new BufferPool();
 
 export class TxMemory implements ScanMemory {
   readonly #blocks = new Set<Uint8Array>();
@@ -218,8 +216,7 @@ export class TxMemory implements ScanMemory {
 
   /** Returns an uninitialized block of at least `minLength` bytes. */
   block(minLength: number): Uint8Array {
-    const block =
-      minLength > BLOCK_BYTES ? allocUninitialized(minLength) : blockPool.acquire(BLOCK_BYTES);
+    const block = bufferPool.acquire(Math.max(minLength, BLOCK_BYTES));
     this.#blocks.add(block);
     return block;
   }
@@ -268,7 +265,7 @@ export class TxMemory implements ScanMemory {
   }
 
   releaseBlock(block: Uint8Array): void {
-    if (this.#blocks.delete(block) && block.length === BLOCK_BYTES) blockPool.release(block);
+    if (this.#blocks.delete(block)) bufferPool.release(block);
   }
 
   #read(source: PageSource, pageSize: number, id: number, pageCount: number): number {

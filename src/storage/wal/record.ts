@@ -13,7 +13,7 @@
 // end of a segment's data. The CRC is chained over the data of all records, across segments. Each
 // segment starts with a record that carries the running CRC and no data.
 
-import { BufferPool } from "../../base/buffer-pool.ts";
+import { bufferPool } from "../../base/buffer-pool.ts";
 import { crc32c } from "../../base/crc32c.ts";
 import { endLoan } from "../../base/loans.ts";
 import type { HardState } from "../../wire/generated/messages/raft.ts";
@@ -59,7 +59,6 @@ const MAX_OVERHEAD_BYTES = 80;
  * The size of the default buffer, which fits a typical batch. Larger batches use a pooled buffer.
  */
 const BUFFER_BYTES = 256 * 1024;
-const bufferPool = new BufferPool();
 
 /** Encodes a batch of records for a single write. Call `reset` to reuse the buffer. */
 export class RecordEncoder {
@@ -169,7 +168,9 @@ export class RecordEncoder {
   #reserve(dataLength: number): void {
     const needed = this.#length + dataLength + MAX_OVERHEAD_BYTES;
     if (needed <= this.#bytes.length) return;
-    this.#bytes = bufferPool.grow(this.#bytes, this.#length, needed);
+    const old = this.#bytes;
+    this.#bytes = bufferPool.grow(old, this.#length, needed);
+    if (old !== this.#defaultBuffer) bufferPool.release(old);
   }
 
   /** Writes the record header, leaving five bytes for the CRC. Returns the offset of the data. */
