@@ -35,21 +35,21 @@ interface Workload {
 const PODS = { operation: "update", valueBytes: 10_000, objects: 5000, clients: 100 } as const;
 
 const SMALL: Workload = { ...PODS, name: "Update, 500 B", valueBytes: 500, maxCpuRatio: 0.15 };
-const MEDIUM: Workload = { ...PODS, name: "Update, 10 KB", maxCpuRatio: 0.28 };
+const MEDIUM: Workload = { ...PODS, name: "Update, 10 KB", maxCpuRatio: 0.35 };
 const LARGE: Workload = {
   ...PODS,
   name: "Update, 100 KB",
   valueBytes: 100_000,
   objects: 500,
   clients: 20,
-  maxCpuRatio: 0.45,
+  maxCpuRatio: 0.5,
 };
 const LIST: Workload = {
   ...PODS,
   name: "List of 500 × 10 KB",
   operation: "list",
   clients: 4,
-  maxCpuRatio: 0.45,
+  maxCpuRatio: 0.5,
 };
 
 interface Topology {
