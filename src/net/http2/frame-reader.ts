@@ -4,6 +4,7 @@
 
 import { bufferPool } from "../../base/buffer-pool.ts";
 import { copyOf } from "../../base/copy-bytes.ts";
+import { OVERWRITES_LOANS } from "../../base/loans.ts";
 import {
   ConnectionError,
   DEFAULT_MAX_FRAME_BYTES,
@@ -66,7 +67,12 @@ export class FrameReader {
       const payloadAt = at + FRAME_HEADER_BYTES;
       if (payloadAt + length > end) break;
       at = payloadAt + length;
-      this.#emit(chunk, payloadAt - FRAME_HEADER_BYTES, chunk, payloadAt, at);
+      const headerAt = payloadAt - FRAME_HEADER_BYTES;
+      // In tests, every frame is lent like a split one, because few of their frames are split.
+      if (OVERWRITES_LOANS && this.#isPooled) {
+        this.#suspend(chunk.subarray(0, at), headerAt);
+        this.#emitBuffered();
+      } else this.#emit(chunk, headerAt, chunk, payloadAt, at);
       if (at < checkAt) continue;
       if (shouldPause()) return at;
       checkAt = at + PAUSE_CHECK_BYTES;
@@ -82,11 +88,16 @@ export class FrameReader {
     if (payload === null) return at;
     at = this.#fillPayload(payload, chunk, at);
     if (this.#payloadBytesRead < this.#payloadBytes) return at;
+    this.#emitBuffered();
+    return at;
+  }
+
+  #emitBuffered(): void {
+    const payload = this.#payload!;
     this.#payload = null;
     this.#headerBytesRead = 0;
     this.#emit(this.#header, 0, payload, 0, this.#payloadBytes);
     if (this.#isPooled) bufferPool.release(payload);
-    return at;
   }
 
   /** Buffers the start of a frame until the next chunk. */
