@@ -60,7 +60,7 @@ export class BufferPool {
     return larger;
   }
 
-  /** Takes back a buffer from `acquire`, or ignores an empty one. No view of it may be used again. */
+  /** Takes back a buffer from `acquire`, or an empty one. No view of it may be used again. */
   release(buffer: Uint8Array): void {
     endLoan(buffer);
     const { length } = buffer;

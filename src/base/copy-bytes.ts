@@ -10,7 +10,7 @@ export function copyBytes(source: Uint8Array, target: Uint8Array, at: number): v
   else Buffer.prototype.fill.call(target, source, at, at + source.length);
 }
 
-/** Returns a copy of `bytes[start, end)`. Use it instead of `slice`, which in a Buffer is a view. */
+/** Returns a copy of `bytes[start, end)`. A Buffer's `slice` would return a view. */
 export function copyOf(bytes: Uint8Array, start = 0, end: number = bytes.length): Uint8Array {
   return new Uint8Array(bytes.subarray(start, end));
 }

@@ -4,7 +4,7 @@
 // that keeps a view of such bytes usually works, and under load reads another client's data. Tests
 // therefore overwrite the bytes at the end of every loan, so that the mistake fails the first time.
 
-/** Defined only in the release executable (tools/bundle.ts), which thereby omits the overwriting. */
+/** Defined only in the release executable (tools/bundle.ts), which never overwrites. */
 declare const QUORATE_IS_EXECUTABLE: true;
 
 export const OVERWRITES_LOANS: boolean =

@@ -62,7 +62,7 @@ interface Block {
 
 /**
  * Memory for records. Batches share it, so that a small batch does not waste a chunk. Readers do
- * not say when they drop a record, so a chunk that one has retained is left to the garbage collector.
+ * not say when they drop a record, so a retained chunk is left to the garbage collector.
  */
 export class ChunkAllocator {
   /** The chunk that is being filled. `reserve` replaces it when it is full. */

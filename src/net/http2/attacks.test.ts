@@ -373,7 +373,8 @@ test("a message in one-byte DATA frames holds memory by the byte (CVE-2026-84304
   client.call(3, "/test.T/Echo", Buffer.from("after"));
   await client.response(3);
   const { usedBytes, longLivedBytes } = target.server.budget;
-  assert.equal(usedBytes - longLivedBytes, 20_000);
+  // The size class of a buffer for 20,000 bytes.
+  assert.equal(usedBytes - longLivedBytes, 20_480);
   client.send(frames.at(-1)!);
   assert.deepEqual((await client.response(1)).body, body);
   client.destroy();

@@ -194,7 +194,8 @@ test("a canceled stream leaves no queued data behind", async () => {
   assert.ok(target.server.budget.usedBytes > 400 * 1024);
   client.send(client.reset(1, ErrorCode.Cancel));
   await settle(client);
-  assert.ok(target.server.budget.usedBytes < 201 * 1024 + 2 * STREAM_MEMORY_BYTES);
+  // The remaining response has a pooled buffer of 224 KiB.
+  assert.ok(target.server.budget.usedBytes < 225 * 1024 + 2 * STREAM_MEMORY_BYTES);
   client.destroy();
   await target.until(() => target.server.budget.usedBytes === 0);
 });

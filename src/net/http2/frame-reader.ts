@@ -1,6 +1,6 @@
 // Splits a byte stream into HTTP/2 frames. A chunk may end anywhere, even inside the 9-byte frame
 // header. Complete frames are passed to the handler without copying. A frame that spans chunks is
-// copied into a buffer for its whole size, because repeated concatenation would take quadratic time.
+// copied into a buffer for its whole size, because repeated concatenation takes quadratic time.
 
 import { bufferPool } from "../../base/buffer-pool.ts";
 import { copyOf } from "../../base/copy-bytes.ts";
