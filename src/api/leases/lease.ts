@@ -23,21 +23,20 @@ import {
   type LeaseTimeToLiveRequest,
   type LeaseTimeToLiveResponseInit,
   sizeLeaseGrantResponse,
-  sizeLeaseLeasesResponse,
   sizeLeaseRevokeResponse,
   sizeLeaseTimeToLiveResponse,
   writeLeaseGrantResponse,
-  writeLeaseLeasesResponse,
   writeLeaseRevokeResponse,
   writeLeaseTimeToLiveResponse,
 } from "../../wire/generated/messages/rpc-lease.ts";
 import { Paths } from "../../wire/generated/services.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
+import { sizeBig, writeBig } from "../../wire/protobuf/writer.ts";
 import { type Method, type UnaryCall, unary } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { runStepsForCall } from "../common/run-for-call.ts";
 import { afterReadBarrier, type Encoder, ProposalWaiter, send, unaryRpc } from "../common/send.ts";
-import { itemEncoder, sendList, whenPinnable } from "../kv/list-sender.ts";
+import { sendList, whenPinnable } from "../kv/list-sender.ts";
 import { KeepAliveCall } from "./keep-alive.ts";
 import type { Lessor } from "./lessor.ts";
 
@@ -54,10 +53,21 @@ const timeToLiveResponse: Encoder<LeaseTimeToLiveResponseInit> = {
   write: writeLeaseTimeToLiveResponse,
 };
 
-const leaseIdEncoder = itemEncoder(
-  { size: sizeLeaseLeasesResponse, write: writeLeaseLeasesResponse },
-  (id: bigint) => ({ leases: [{ id }] }),
-);
+/** The tags of `LeaseLeasesResponse.leases` and `LeaseStatus.ID`. */
+const LEASES_TAG = (2 << 3) | 2;
+const ID_TAG = 1 << 3;
+
+/** Written by hand, because the generic codec would take most of a listing's time. No ID is 0. */
+const leaseIdEncoder: Encoder<bigint> = {
+  size: (id) => 3 + sizeBig(id),
+  write(id, target, at) {
+    const end = writeBig(target, at + 3, id);
+    target[at] = LEASES_TAG;
+    target[at + 1] = end - at - 2;
+    target[at + 2] = ID_TAG;
+    return end;
+  },
+};
 
 /** The TTL reported for a lease that does not exist. */
 const NO_LEASE_TTL = -1;

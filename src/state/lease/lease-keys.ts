@@ -1,6 +1,6 @@
 // Lists a lease's keys in byte order. It works incrementally, because a lease may have a million.
 
-import { MoveCounter, sortIndexes } from "../../base/incremental-sort.ts";
+import { MOVES_PER_YIELD, MoveCounter, sortIndexes } from "../../base/incremental-sort.ts";
 import type { Steps } from "../../base/job.ts";
 import { writeLatin1 } from "../../base/latin1.ts";
 import { sizeDelimited, writeUint32 } from "../../wire/protobuf/writer.ts";
@@ -18,8 +18,8 @@ export const LISTING_BYTES_PER_KEY: number = 3 * Uint32Array.BYTES_PER_ELEMENT;
 const SLOT_COST_US = 0.2;
 /** Most leases have fewer keys, so they never pay for a yield. */
 const SLOTS_PER_YIELD = 500;
-/** Reading this many bytes of keys costs as much as one of the sort's moves. */
-const KEY_BYTES_PER_MOVE = 128;
+/** Comparing this many bytes of two keys costs as much as one of the sort's moves. */
+const KEY_BYTES_PER_MOVE = 64;
 /** The cost of measuring or writing one key. */
 const KEY_COST_US = 0.5;
 /** The protobuf tag of `LeaseTimeToLiveResponse.keys`: field 5, length-delimited. */
@@ -44,10 +44,19 @@ export function* sortLeaseKeys(index: KeyIndex, { keySlots }: WithKeys): Steps<U
   }
 
   const counter = new MoveCounter();
+  const { keyBytes } = index;
+  // The comparisons skip the prefix that all keys have, which is usually most of each key.
+  let prefixBytes = Number.POSITIVE_INFINITY;
+  for (let at = 1; at < count; at++) {
+    const commonBytes = keyBytes.commonPrefixBytes(slots[0]!, slots[at]!, 0);
+    prefixBytes = Math.min(prefixBytes, commonBytes);
+    counter.moves += 1 + commonBytes / KEY_BYTES_PER_MOVE;
+    if (counter.moves >= MOVES_PER_YIELD) yield counter.takeCostUs();
+  }
   const compare = (a: number, b: number): number => {
-    const [left, right] = [index.keyOf(slots[a]!), index.keyOf(slots[b]!)];
-    counter.moves += (left.length + right.length) / KEY_BYTES_PER_MOVE;
-    return left < right ? -1 : 1;
+    const at = keyBytes.commonPrefixBytes(slots[a]!, slots[b]!, prefixBytes);
+    counter.moves += (at - prefixBytes) / KEY_BYTES_PER_MOVE;
+    return keyBytes.byteAt(slots[a]!, at) - keyBytes.byteAt(slots[b]!, at);
   };
   const sorted = yield* sortIndexes(count, compare, counter);
   let length = 0;

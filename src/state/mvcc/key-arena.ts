@@ -103,6 +103,32 @@ export class KeyArena {
     return inSuffix < length ? bytes[(starts[at]! >>> SHARED_BITS) + inSuffix]! : -1;
   }
 
+  /** Returns the length of two keys' common prefix, which is known to be at least `knownBytes`. */
+  commonPrefixBytes(slot: number, otherSlot: number, knownBytes: number): number {
+    const a = this.#blocks[slot >>> BLOCK_BITS]!;
+    const b = this.#blocks[otherSlot >>> BLOCK_BITS]!;
+    const lengthA = a.lengths[slot & BLOCK_MASK]!;
+    const lengthB = b.lengths[otherSlot & BLOCK_MASK]!;
+    let at = knownBytes;
+    if (lengthA === LONG_KEY_MARKER || lengthB === LONG_KEY_MARKER) {
+      const [left, right] = [this.keyOf(slot), this.keyOf(otherSlot)];
+      while (at < left.length && left.charCodeAt(at) === right.charCodeAt(at)) at++;
+      return at;
+    }
+    const startA = a.starts[slot & BLOCK_MASK]!;
+    const startB = b.starts[otherSlot & BLOCK_MASK]!;
+    const sharedA = startA & MAX_SHARED_BYTES;
+    const sharedB = startB & MAX_SHARED_BYTES;
+    const shiftA = (startA >>> SHARED_BITS) - sharedA;
+    const shiftB = (startB >>> SHARED_BITS) - sharedB;
+    if (a === b) at = Math.max(at, Math.min(sharedA, sharedB));
+    for (const end = Math.min(sharedA + lengthA, sharedB + lengthB); at < end; at++) {
+      if (a.bytes[at + (at < sharedA ? 1 : shiftA)] !== b.bytes[at + (at < sharedB ? 1 : shiftB)])
+        break;
+    }
+    return at;
+  }
+
   /** Hashes the slot's key with `table`'s hash function. */
   hashAt(slot: number, table: Hasher): number {
     const length = this.#copyToScratch(slot);

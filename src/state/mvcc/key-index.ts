@@ -100,6 +100,11 @@ export class KeyIndex {
     return this.#arena.keyOf(slot);
   }
 
+  /** For comparing keys without creating strings. */
+  get keyBytes(): Pick<KeyArena, "byteAt" | "commonPrefixBytes"> {
+    return this.#arena;
+  }
+
   /** The number of keys that exist now. */
   get liveCount(): number {
     return this.#order.liveCount;
