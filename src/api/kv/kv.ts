@@ -39,7 +39,7 @@ import { sendBody } from "./body-sender.ts";
 import { RangeResponder, sendRange } from "./range-responder.ts";
 import { rangeStreamMethod } from "./range-stream.ts";
 import { handleTxn } from "./txn-method.ts";
-import { checkPut, checkRangeView } from "./validate.ts";
+import { checkPutView, checkRangeView } from "./validate.ts";
 
 const compactionEncoder: Encoder<CompactionResponseInit> = {
   size: sizeCompactionResponse,
@@ -71,13 +71,7 @@ export class KvService {
   readonly #handlePut = (call: UnaryCall, bytes: Uint8Array, start: number, end: number): void => {
     const put = this.#put;
     viewPut(bytes, start, end, put);
-    const error = checkPut({
-      keyLength: put.keyEnd - put.keyStart,
-      valueLength: put.valueEnd - put.valueStart,
-      lease: put.lease,
-      ignoreValue: put.ignoreValue,
-      ignoreLease: put.ignoreLease,
-    });
+    const error = checkPutView(put);
     const member = this.#member;
     const { admission } = member;
     if (error !== null) {

@@ -98,3 +98,20 @@ test("oversized transactions are rejected without affecting concurrent ones", ()
   const torn = server.call(Paths.KV.Txn, encoded.subarray(0, encoded.length - 1));
   assert.equal(torn.error!.code, Code.Internal);
 });
+
+test("a large transaction is checked in slices, after its request's buffer has been reused", () => {
+  const server = startSingleMember();
+  const { success } = largeTxn();
+  const duplicate = { requestPut: { key: keyOf(COUNT - 1) } };
+  const calls = [[...success!, duplicate], success].map((ops) => {
+    const request = encodeTxnRequest({ success: ops });
+    const call = server.call(Paths.KV.Txn, request);
+    request.fill(0xff);
+    assert.ok(!call.isDone, "the check took only one slice");
+    return call;
+  });
+  server.world.runUntil(() => calls.every(({ isDone }) => isDone), 60_000);
+  assert.equal(calls[0]!.error, Errors.DuplicateKey);
+  assert.equal(decodeTxnResponse(calls[1]!.response!).responses.length, COUNT / GROUP);
+  assert.equal(server.member.mvcc.index.liveCount, COUNT);
+});

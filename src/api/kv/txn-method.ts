@@ -4,6 +4,7 @@
 //   validate ─► admission control ─► propose
 //          └─► read-only: serve locally
 
+import { copyOf } from "../../base/copy-bytes.ts";
 import { GeneratorJob, Job } from "../../base/job.ts";
 import { scaleToMemory } from "../../server/options.ts";
 import type { Waiter } from "../../server/replication/proposals.ts";
@@ -49,7 +50,7 @@ export function handleTxn(
   const job = new GeneratorJob(TxnCheck.run(bytes, start, end, maxTxnOps));
   if (job.step()) submit(member, call, job.result);
   // Start over with a copy, because `bytes` is valid only during this call.
-  else checkInSlices(member, call, new Uint8Array(bytes.subarray(start, end)));
+  else checkInSlices(member, call, copyOf(bytes, start, end));
 }
 
 /**
