@@ -5,7 +5,7 @@ import type { BenchCluster } from "./cluster-servers.ts";
 import { alternate, capture, type SamplesOf } from "./loads.ts";
 import { KINDS, type ServerKind, untilIdle } from "./servers.ts";
 
-export const API_SERVERS = 3;
+const API_SERVERS = 3;
 /** The largest quota that Kubernetes recommends. Neither server comes close to it. */
 export const QUOTA_FLAG: string = `--quota-backend-bytes=${8 * 2 ** 30}`;
 
