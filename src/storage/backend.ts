@@ -26,6 +26,7 @@ import { Condition, type Task, waitFor } from "../io/task.ts";
 import type { BackendMetrics, BackendOptions } from "./backend-options.ts";
 import { BackendSnapshot } from "./backend-snapshot.ts";
 import { BackgroundCopier } from "./background-copier.ts";
+import type { DeferredValue } from "./batch.ts";
 import type { Meta } from "./bolt/meta.ts";
 import type { ScanMemory } from "./bolt/scan.ts";
 import { type BulkJob, type BulkOptions, runBulkJob } from "./bulk.ts";
@@ -266,7 +267,7 @@ export class Backend {
     }
   }
 
-  put(bucket: string, key: Uint8Array, value: Uint8Array): void {
+  put(bucket: string, key: Uint8Array, value: Uint8Array | DeferredValue): void {
     assert(
       bucket !== Bucket.key && key.length > 0,
       "put to the key bucket or with an empty key",

@@ -2,6 +2,7 @@
 
 import { assert } from "../../src/base/assert.ts";
 import type { RecordStore } from "../../src/state/mvcc/record-store.ts";
+import { Change, type DeferredValue } from "../../src/storage/batch.ts";
 import { recordChecksum } from "../../src/storage/checksum.ts";
 import type { EntryVisitor, RecordVisitor } from "../../src/storage/overlay.ts";
 import type { RecordGenerator } from "../../src/storage/record-batch.ts";
@@ -159,10 +160,10 @@ export class MemoryStore implements RecordStore {
     return this.#buckets.get(bucket)?.get(text(key));
   }
 
-  put(bucket: BucketName, key: Uint8Array, value: Uint8Array): void {
+  put(bucket: BucketName, key: Uint8Array, value: Uint8Array | DeferredValue): void {
     let entries = this.#buckets.get(bucket);
     if (entries === undefined) this.#buckets.set(bucket, (entries = new Map()));
-    entries.set(text(key), value.slice());
+    entries.set(text(key), new Change(key, value).bytes.slice(key.length));
   }
 
   delete(bucket: BucketName, key: Uint8Array): void {

@@ -365,7 +365,7 @@ export class AuthStore {
 
   #saveRole(name: string, role: Role): void {
     this.#setRole(name, role);
-    this.#records.put(Bucket.authRoles, role.name, role.record);
+    this.#records.put(Bucket.authRoles, role.name, role);
   }
 
   #setUser(name: string, user: User | undefined): void {

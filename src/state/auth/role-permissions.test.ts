@@ -102,7 +102,9 @@ test("grants and revocations give the record that sorting and encoding the whole
         expected = expected.filter((other) => !isSame(other));
       }
       const record = encodeRole({ name, keyPermission: expected });
-      assert.equal(Buffer.compare(role.record, record), 0);
+      const written = new Uint8Array(role.length);
+      role.writeTo(written, 0);
+      assert.equal(Buffer.compare(written, record), 0);
       assert.equal(role.checksum, decodeRole(record).checksum);
       longest = Math.max(longest, expected.length);
     }

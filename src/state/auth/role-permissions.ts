@@ -3,22 +3,27 @@
 // and is added otherwise.
 //
 // A role may have tens of thousands of permissions, and every grant rewrites the whole role. To
-// keep that fast, the record and the checksum are derived from the previous ones, and keys are held
-// as strings, which compare faster than bytes.
+// keep that fast, the size and the checksum are derived from the previous ones, the record is
+// encoded only once per commit, and keys are held as strings, which compare faster than bytes.
 
 import { crc32c } from "../../base/crc32c.ts";
 import { latin1 } from "../../base/latin1.ts";
 import { partitionPoint } from "../../base/lists.ts";
+import type { DeferredValue } from "../../storage/batch.ts";
 import {
   encodePermission,
-  encodeRole,
   type Permission,
   PermissionType,
 } from "../../wire/generated/messages/auth.ts";
 import { EMPTY_BYTES, Reader } from "../../wire/protobuf/reader.ts";
+import {
+  sizeBytesField,
+  sizeDelimited,
+  writeBytes,
+  writeBytesField,
+} from "../../wire/protobuf/writer.ts";
 import { goSort, MIN_LONG_RANGE_LENGTH } from "./go-sort.ts";
 import { PermissionTree } from "./permission-tree.ts";
-import { spliceField } from "./splice-field.ts";
 
 export type Access = "read" | "write";
 
@@ -39,11 +44,11 @@ export interface RolePermission extends KeyRange {
 }
 
 /** A role never changes: a grant or a revocation returns a new one. */
-export class Role {
+export class Role implements DeferredValue {
   readonly name: Uint8Array;
   readonly permissions: readonly RolePermission[];
   readonly #unions = new Map<Access, RangeUnion>();
-  #record: Uint8Array | undefined;
+  #length: number | undefined;
   #checksum: number | undefined;
 
   constructor(name: Uint8Array, permissions: readonly RolePermission[]) {
@@ -51,11 +56,21 @@ export class Role {
     this.permissions = permissions;
   }
 
-  /** What the bucket stores. */
-  get record(): Uint8Array {
-    const { name, permissions } = this;
-    this.#record ??= encodeRole({ name, keyPermission: permissions.map(({ message }) => message) });
-    return this.#record;
+  /** The size of the record in the bucket. */
+  get length(): number {
+    this.#length ??= this.permissions.reduce(
+      (sum, item) => sum + sizeOf(item),
+      sizeBytesField(this.name),
+    );
+    return this.#length;
+  }
+
+  writeTo(target: Uint8Array, at: number): void {
+    let offset = writeBytesField(target, at, NAME_TAG, this.name);
+    for (const { message } of this.permissions) {
+      target[offset] = PERMISSION_TAG;
+      offset = writeBytes(target, offset + 1, message);
+    }
   }
 
   /** Ignores the order of the permissions, which depends on the Go release that sorted them. */
@@ -106,10 +121,9 @@ export class Role {
     const { name, permissions } = this;
     const items = added === undefined ? [] : [added];
     const role = new Role(name, permissions.toSpliced(index, deleteCount, ...items));
-    const splice = { index, deleteCount, inserted: added?.message };
-    role.#record = spliceField(this.record, PERMISSION_TAG >>> 3, splice);
     const seed = crc32c(name);
     const removed = deleteCount === 0 ? undefined : permissions[index];
+    role.#length = this.length + sizeOf(added) - sizeOf(removed);
     role.#checksum = (this.checksum + checksumOf(added, seed) - checksumOf(removed, seed)) >>> 0;
     return role;
   }
@@ -126,6 +140,10 @@ export class Role {
     }
     return union;
   }
+}
+
+function sizeOf(permission: RolePermission | undefined): number {
+  return permission === undefined ? 0 : 1 + sizeDelimited(permission.message.length);
 }
 
 function checksumOf(permission: RolePermission | undefined, seed: number): number {

@@ -1,5 +1,5 @@
-// Every change to a user or a role rewrites its whole record, which may list thousands of roles or
-// permissions. Copying the rest of the record is many times faster than encoding it again.
+// Every change to a user rewrites its whole record, which may list thousands of roles. Copying the
+// rest of the record is many times faster than encoding it again.
 
 import { assert } from "../../base/assert.ts";
 import { Reader } from "../../wire/protobuf/reader.ts";
@@ -9,7 +9,7 @@ import { sizeDelimited, writeBytes } from "../../wire/protobuf/writer.ts";
 export interface Splice {
   readonly index: number;
   readonly deleteCount: 0 | 1;
-  readonly inserted?: Uint8Array | undefined;
+  readonly inserted?: Uint8Array;
 }
 
 /**

@@ -4,6 +4,7 @@
 // of one revision of a key. `main` and `sub` are the two parts of a revision, as in etcd.
 
 import type { BackgroundCopier } from "../../storage/background-copier.ts";
+import type { DeferredValue } from "../../storage/batch.ts";
 import { ReusedMemory, type ScanMemory } from "../../storage/bolt/scan.ts";
 import type { EntryVisitor, RecordVisitor } from "../../storage/overlay.ts";
 import type { RecordGenerator } from "../../storage/record-batch.ts";
@@ -92,7 +93,7 @@ export interface RecordStore {
   deleteRecord(main: number, sub: number, tombstone: boolean, checksum: number): void;
 
   get(bucket: BucketName, key: Uint8Array): Uint8Array | undefined;
-  put(bucket: BucketName, key: Uint8Array, value: Uint8Array): void;
+  put(bucket: BucketName, key: Uint8Array, value: Uint8Array | DeferredValue): void;
   delete(bucket: BucketName, key: Uint8Array): void;
   /** Visits a bucket's entries in key order, starting after the key `after` if it is given. */
   forEach(bucket: BucketName, visit: EntryVisitor, after?: Uint8Array): void;

@@ -14,6 +14,7 @@ import {
 } from "../../../src/state/auth/permissions.ts";
 import { AUTH_CHANGES, requiresAdmin } from "../../../src/state/auth/requests.ts";
 import type { Lease } from "../../../src/state/lease/leases.ts";
+import { Change, type DeferredValue } from "../../../src/storage/batch.ts";
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import { RpcError } from "../../../src/wire/status.ts";
 import type { Model } from "../../model/model.ts";
@@ -33,8 +34,8 @@ class Records {
     return this.#values.get(`${bucket} ${key}`);
   }
 
-  put(bucket: string, key: Uint8Array, value: Uint8Array): void {
-    this.#values.set(`${bucket} ${key}`, value);
+  put(bucket: string, key: Uint8Array, value: Uint8Array | DeferredValue): void {
+    this.#values.set(`${bucket} ${key}`, new Change(key, value).bytes.subarray(key.length));
   }
 
   delete(bucket: string, key: Uint8Array): void {
