@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Counter, Family, Gauge, Histogram } from "../../base/metrics.ts";
-import { formatNumber, gauges, histograms, renderMetrics } from "./exposition.ts";
+import { formatNumber, gauges, histograms, oncePerScrape, renderMetrics } from "./exposition.ts";
 
 test("numbers are formatted as in the Go Prometheus client", () => {
   const cases: [number, string][] = [
@@ -77,4 +77,21 @@ test("a scrape shows what has changed since the previous one, under each name", 
     "c_sum 0.5",
     "c_count 1",
   ]);
+});
+
+test("metrics share a measurement within a scrape, but not between scrapes", () => {
+  let count = 0;
+  const measure = oncePerScrape(() => ++count);
+  const metrics = gauges({
+    a: ["", (_, scrape) => measure(scrape)],
+    b: ["", (_, scrape) => measure(scrape)],
+  });
+  const scrape = () => [...renderMetrics(metrics, true)].join("").match(/^[ab].*/gm);
+  assert.deepEqual(
+    [scrape(), scrape()],
+    [
+      ["a 1", "b 1"],
+      ["a 2", "b 2"],
+    ],
+  );
 });

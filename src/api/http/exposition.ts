@@ -6,14 +6,27 @@ import { type Counter, Family, type Gauge, Histogram } from "../../base/metrics.
 
 /** Where a metric's value comes from. Functions are evaluated on every scrape. */
 export type MetricSource =
-  | (() => number)
   | Counter
   | Gauge
   | Histogram
   | Family<Counter>
   | Family<Gauge>
   | Family<Histogram>
-  | ((includeNames: boolean) => Iterable<Sample>);
+  | ((includeNames: boolean, scrape: Scrape) => number | Iterable<Sample>);
+
+/** Identifies one rendering of all metrics. */
+export interface Scrape {
+  readonly includeNames: boolean;
+}
+
+/** Returns a function that measures once per scrape, for a measurement that metrics share. */
+export function oncePerScrape<T>(measure: (scrape: Scrape) => T): (scrape: Scrape) => T {
+  const results = new WeakMap<Scrape, T>();
+  return (scrape) => {
+    if (!results.has(scrape)) results.set(scrape, measure(scrape));
+    return results.get(scrape)!;
+  };
+}
 
 /** One value of a metric whose label values are only known at scrape time. */
 export interface Sample {
@@ -40,21 +53,32 @@ export function* renderMetrics(
   includeNames: boolean,
 ): Generator<string, void, undefined> {
   const sorted = [...metrics].sort((a, b) => (a.name < b.name ? -1 : 1));
-  for (const metric of sorted) yield renderMetric(metric, includeNames);
+  const scrape = { includeNames };
+  for (const metric of sorted) yield renderMetric(metric, scrape);
 }
 
-function renderMetric({ name, help, kind, source }: Metric, includeNames: boolean): string {
-  const lines = seriesOf(name, source, includeNames).sort().join("");
-  return lines === "" ? "" : `# HELP ${name} ${help}\n# TYPE ${name} ${kind}\n${lines}`;
+/** The last text of each metric, and its series before they were sorted. */
+const lastRendered = new WeakMap<Metric, { readonly series: string[]; readonly text: string }>();
+
+function renderMetric(metric: Metric, scrape: Scrape): string {
+  const { name, help, kind, source } = metric;
+  const series = seriesOf(name, source, scrape);
+  if (series.length === 0) return "";
+  const last = lastRendered.get(metric);
+  if (last?.series.length === series.length && series.every((text, at) => text === last.series[at]))
+    return last.text;
+  const text = [`# HELP ${name} ${help}\n# TYPE ${name} ${kind}\n`, ...series.toSorted()].join("");
+  lastRendered.set(metric, { series, text });
+  return text;
 }
 
-function seriesOf(name: string, source: MetricSource, includeNames: boolean): string[] {
+function seriesOf(name: string, source: MetricSource, scrape: Scrape): string[] {
   if (source instanceof Family) {
     const children: Iterable<Child> = source.children();
     return Array.from(children, (child) => cachedSeries(name, source.labels, child));
   }
   if (typeof source !== "function") return [cachedSeries(name, [], { values: [], metric: source })];
-  const value = source(includeNames);
+  const value = source(scrape.includeNames, scrape);
   if (typeof value === "number") return [formatSeries(name, "", { value })];
   return Array.from(value, (sample) => {
     const { labels } = sample;

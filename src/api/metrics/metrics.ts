@@ -25,7 +25,9 @@ import {
   histograms,
   type Metric,
   type MetricSource,
+  oncePerScrape,
   type Sample,
+  type Scrape,
 } from "../http/exposition.ts";
 import type { HealthChecks } from "../http/health-checks.ts";
 
@@ -684,9 +686,10 @@ function symptomMetrics({ health, metrics: { requests } }: Member): Metric[] {
 /** The measurements behind `etcdctl status`, for dashboards. */
 function statusMetrics(member: Member): Metric[] {
   const { health, memory } = member;
+  const resources = oncePerScrape(({ includeNames }) => health.resources(includeNames));
   /** Resources for which `read` returns a negative value are omitted. */
-  const samples = (includeNames: boolean, read: (resource: Resource) => number): Sample[] =>
-    health.resources(includeNames).flatMap((resource) => {
+  const samples = (scrape: Scrape, read: (resource: Resource) => number): Sample[] =>
+    resources(scrape).flatMap((resource) => {
       const value = read(resource);
       const labels = {
         kind: resource.kind,
@@ -699,11 +702,11 @@ function statusMetrics(member: Member): Metric[] {
   return gauges({
     quorate_resource_usage_ratio: [
       "Usage of a resource as a fraction of its limit.",
-      (includeNames) => samples(includeNames, ({ used, limit }) => (limit > 0 ? used / limit : -1)),
+      (_, scrape) => samples(scrape, ({ used, limit }) => (limit > 0 ? used / limit : -1)),
     ],
     quorate_resource_exhaustion_seconds: [
       "Projected seconds until a resource is exhausted. Absent if that is more than a year away.",
-      (includeNames) => samples(includeNames, ({ exhaustedInMs }) => exhaustedInMs / 1000),
+      (_, scrape) => samples(scrape, ({ exhaustedInMs }) => exhaustedInMs / 1000),
     ],
     quorate_memory_pressure: [
       "0 if normal, 1 if memory is nearly exhausted, 2 if new keys and leases are being rejected.",

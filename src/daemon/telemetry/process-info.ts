@@ -7,8 +7,8 @@ import { resolve } from "node:path";
 import { getHeapStatistics, setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
 import type { ProcessInfo } from "../../api/http/endpoints.ts";
-import type { Metric, Sample } from "../../api/http/exposition.ts";
-import { counters, gauges } from "../../api/http/exposition.ts";
+import type { Metric, Sample, Scrape } from "../../api/http/exposition.ts";
+import { counters, gauges, oncePerScrape } from "../../api/http/exposition.ts";
 import { bufferPool } from "../../base/buffer-pool.ts";
 import { KeyedMap, KeyedSet } from "../../base/keyed-map.ts";
 import { redactSecrets } from "../../cli/redact.ts";
@@ -135,11 +135,18 @@ export function fileBackedRssBytes(): number {
 export function processMetrics(): Metric[] {
   const startUnixSeconds = Date.now() / 1000 - process.uptime();
   const virtualBytes = (): number => sizeField(readOrEmpty("/proc/self/status"), "VmSize");
+  const devices = oncePerScrape(() => readOrEmpty("/proc/self/net/dev"));
+  const limits = oncePerScrape(() => readOrEmpty("/proc/self/limits"));
+  const openFiles = oncePerScrape(openFileCount);
+  const traffic = (column: number) => (_: boolean, scrape: Scrape) =>
+    networkBytes(devices(scrape), column);
+  const limit = (name: string) => (_: boolean, scrape: Scrape) =>
+    readResourceLimit(name, () => limits(scrape));
   return [
     ...counters({
       process_cpu_seconds_total: ["CPU time that the process has used.", cpuSeconds],
-      process_network_receive_bytes_total: ["Bytes received by the host.", () => networkBytes(0)],
-      process_network_transmit_bytes_total: ["Bytes sent by the host.", () => networkBytes(8)],
+      process_network_receive_bytes_total: ["Bytes received by the host.", traffic(0)],
+      process_network_transmit_bytes_total: ["Bytes sent by the host.", traffic(8)],
       promhttp_metric_handler_requests_total: [
         "Total scrapes, by HTTP status code.",
         scrapeCounter(),
@@ -152,14 +159,11 @@ export function processMetrics(): Metric[] {
       ],
       process_resident_memory_bytes: ["Resident memory.", rssBytes],
       process_virtual_memory_bytes: ["Virtual memory.", virtualBytes],
-      process_virtual_memory_max_bytes: [
-        "Virtual memory limit.",
-        () => readResourceLimit("Max address space"),
-      ],
-      process_open_fds: ["Open file descriptors.", openFileCount],
-      process_max_fds: ["Open file descriptor limit.", openFilesLimit],
-      os_fd_used: ["Open file descriptors.", openFileCount],
-      os_fd_limit: ["Open file descriptor limit.", openFilesLimit],
+      process_virtual_memory_max_bytes: ["Virtual memory limit.", limit("Max address space")],
+      process_open_fds: ["Open file descriptors.", (_, scrape) => openFiles(scrape)],
+      process_max_fds: ["Open file descriptor limit.", limit("Max open files")],
+      os_fd_used: ["Open file descriptors.", (_, scrape) => openFiles(scrape)],
+      os_fd_limit: ["Open file descriptor limit.", limit("Max open files")],
       promhttp_metric_handler_requests_in_flight: ["Number of scrapes being served.", () => 1],
     }),
   ];
@@ -197,14 +201,14 @@ function openFilesLimit(): number {
 }
 
 /** Like Go, reports an absent limit as 2^64. */
-function readResourceLimit(name: string): number {
-  return Math.min(resourceLimit(name), 2 ** 64);
+function readResourceLimit(name: string, read: (path: string) => string = readOrEmpty): number {
+  return Math.min(resourceLimit(name, read), 2 ** 64);
 }
 
 /** Sums a column of /proc/net/dev: 0 is bytes received, 8 is bytes sent. */
-function networkBytes(column: number): number {
+function networkBytes(devices: string, column: number): number {
   let sum = 0;
-  for (const line of readOrEmpty("/proc/self/net/dev").split("\n").slice(2)) {
+  for (const line of devices.split("\n").slice(2)) {
     const fields = line.split(":")[1]?.trim().split(/\s+/);
     sum += Number(fields?.[column] ?? 0);
   }
