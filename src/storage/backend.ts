@@ -595,10 +595,6 @@ export class Backend {
     return !this.#queue.defragmentation.isDiskNearlyFull;
   }
 
-  get isDefragmenting(): boolean {
-    return this.metrics.defragInflight.value > 0;
-  }
-
   /**
    * Defragments by copying, with blocking I/O. For use at startup, before any client is served.
    * @throws BoltError or an I/O error, in which case the old file stays in use
