@@ -62,7 +62,7 @@ function* hashBucket(
     // Save the position at every entry, because a cache miss on the next page aborts the scan. The
     // key's successor is the key with a zero byte appended.
     if (nextKey?.length !== keySize + 1) nextKey = new Uint8Array(keySize + 1);
-    nextKey.set(bytes.subarray(keyStart, keyEnd));
+    for (let at = 0; at < keySize; at++) nextKey[at] = bytes[keyStart + at]!;
     stepBytes += ELEMENT_BYTES + keySize + valueSize;
     return stepBytes < BULK_STEP_BYTES;
   };

@@ -125,6 +125,17 @@ export const DELETIONS: Dataset = {
       run: ({ client }) => client.lease.leaseRevoke({ id: 1n }),
     },
     {
+      ...WRITE,
+      name: "Defragment after half of N keys were deleted",
+      prepare: async (context) => {
+        const { client } = context.side.member;
+        await refill(context);
+        await client.kv.deleteRange({ key: ALL.key, rangeEnd: bytes(`${PREFIX}32`) });
+        await compactAll(client);
+      },
+      run: ({ client }) => client.maintenance.defragment(),
+    },
+    {
       via: "etcdctl",
       name: "del --prev-kv of N keys",
       prepare: refill,

@@ -92,7 +92,6 @@ const GRPC: readonly ServerFeature[] = [
   call("HashKV of N keys", Paths.Maintenance.HashKV),
   call("Hash of N keys", Paths.Maintenance.Hash),
   call("Snapshot of N keys", Paths.Maintenance.Snapshot),
-  { ...call("Defragment N keys", Paths.Maintenance.Defragment), hasBackgroundWork: true },
   {
     via: "gRPC",
     name: "500 times Status and MemberList, N keys",

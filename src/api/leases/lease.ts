@@ -5,12 +5,9 @@ import { sortIndexes } from "../../base/incremental-sort.ts";
 import type { Steps } from "../../base/job.ts";
 import type { LeaseTimes } from "../../server/leases/forwarding.ts";
 import { identifyCaller } from "../../server/usage/client-identity.ts";
-import {
-  LISTING_BYTES_PER_KEY,
-  leaseKeyEncoder,
-  sortLeaseKeys,
-} from "../../state/lease/lease-keys.ts";
+import { leaseKeyEncoder, sortLeaseKeys } from "../../state/lease/lease-keys.ts";
 import type { Lease } from "../../state/lease/leases.ts";
+import { SORT_BYTES_PER_SLOT } from "../../state/mvcc/key-sort.ts";
 import { Errors } from "../../wire/errors.ts";
 import {
   decodeLeaseGrantRequest,
@@ -232,7 +229,7 @@ function sendTimes(
     sendList(member, call, {
       method: Paths.Lease.LeaseTimeToLive,
       head: encodeLeaseTimeToLiveResponse({ header: member.headers.encode(), id, ...times }),
-      heldBytes: lease.keySlots.size * LISTING_BYTES_PER_KEY,
+      heldBytes: lease.keySlots.size * SORT_BYTES_PER_SLOT,
       select: sortLeaseKeys(index, lease),
       encoder: leaseKeyEncoder(index),
     });

@@ -1,6 +1,5 @@
 // Lists a lease's keys in byte order. It works incrementally, because a lease may have a million.
 
-import { MOVES_PER_YIELD, MoveCounter, sortIndexes } from "../../base/incremental-sort.ts";
 import type { Steps } from "../../base/job.ts";
 import { writeLatin1 } from "../../base/latin1.ts";
 import { sizeDelimited, writeUint32 } from "../../wire/protobuf/writer.ts";
@@ -12,14 +11,10 @@ interface WithKeys {
   readonly keySlots: { readonly size: number; keys(): Iterable<number> };
 }
 
-/** The memory of a listing: the slots, and the sorter's two arrays. */
-export const LISTING_BYTES_PER_KEY: number = 3 * Uint32Array.BYTES_PER_ELEMENT;
 /** The cost of collecting or moving one slot. */
 const SLOT_COST_US = 0.2;
 /** Most leases have fewer keys, so they never pay for a yield. */
 const SLOTS_PER_YIELD = 500;
-/** Comparing this many bytes of two keys costs as much as one of the sort's moves. */
-const KEY_BYTES_PER_MOVE = 64;
 /** The cost of measuring or writing one key. */
 const KEY_COST_US = 0.5;
 /** The protobuf tag of `LeaseTimeToLiveResponse.keys`: field 5, length-delimited. */
@@ -43,30 +38,15 @@ export function* sortLeaseKeys(index: KeyIndex, { keySlots }: WithKeys): Steps<U
     if (count % SLOTS_PER_YIELD === 0) yield SLOTS_PER_YIELD * SLOT_COST_US;
   }
 
-  const counter = new MoveCounter();
-  const { keyBytes } = index;
-  // The comparisons skip the prefix that all keys have, which is usually most of each key.
-  let prefixBytes = Number.POSITIVE_INFINITY;
-  for (let at = 1; at < count; at++) {
-    const commonBytes = keyBytes.commonPrefixBytes(slots[0]!, slots[at]!, 0);
-    prefixBytes = Math.min(prefixBytes, commonBytes);
-    counter.moves += 1 + commonBytes / KEY_BYTES_PER_MOVE;
-    if (counter.moves >= MOVES_PER_YIELD) yield counter.takeCostUs();
-  }
-  const compare = (a: number, b: number): number => {
-    const at = keyBytes.commonPrefixBytes(slots[a]!, slots[b]!, prefixBytes);
-    counter.moves += (at - prefixBytes) / KEY_BYTES_PER_MOVE;
-    return keyBytes.byteAt(slots[a]!, at) - keyBytes.byteAt(slots[b]!, at);
-  };
-  const sorted = yield* sortIndexes(count, compare, counter);
+  yield* index.sortSlots(slots.subarray(0, count));
   let length = 0;
   for (let at = 0; at < count; at++) {
-    const slot = slots[sorted[at]!]!;
+    const slot = slots[at]!;
     // A key that was detached and attached again was collected twice.
-    if (length === 0 || slot !== sorted[length - 1]) sorted[length++] = slot;
+    if (length === 0 || slot !== slots[length - 1]) slots[length++] = slot;
     if ((at + 1) % SLOTS_PER_YIELD === 0) yield SLOTS_PER_YIELD * SLOT_COST_US;
   }
-  return sorted.subarray(0, length);
+  return slots.subarray(0, length);
 }
 
 /** Encodes a slot's key as one element of `LeaseTimeToLiveResponse.keys`. */

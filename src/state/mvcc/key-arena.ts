@@ -15,6 +15,7 @@
 // New suffixes are appended. The space of removed keys is reclaimed when the block next fills up,
 // or when they take a quarter of it.
 
+import { copyOf } from "../../base/copy-bytes.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import { copyRange } from "../../wire/protobuf/writer.ts";
 import { BLOCK_BITS, BLOCK_MASK, BLOCK_SLOTS } from "./slot-blocks.ts";
@@ -56,6 +57,8 @@ interface Hasher {
 
 interface Block {
   bytes: Uint8Array;
+  /** A copy of the base key, because copying a part of `bytes` would allocate a view each time. */
+  base: Uint8Array;
   usedBytes: number;
   /** The part of `usedBytes` that belongs to removed keys. */
   deadBytes: number;
@@ -139,11 +142,12 @@ export class KeyArena {
 
   /** Copies the key to `keyScratch` and returns its length, or returns LONG_KEY_MARKER. */
   #copyToScratch(slot: number): number {
-    const { bytes, starts, lengths } = this.#blocks[slot >>> BLOCK_BITS]!;
+    const { bytes, base, starts, lengths } = this.#blocks[slot >>> BLOCK_BITS]!;
     const at = slot & BLOCK_MASK;
     const length = lengths[at]!;
     if (length === LONG_KEY_MARKER) return LONG_KEY_MARKER;
-    const shared = copyRange(keyScratch, 0, bytes, 1, 1 + (starts[at]! & MAX_SHARED_BYTES));
+    const shared = starts[at]! & MAX_SHARED_BYTES;
+    if (shared > 0) keyScratch.set(base);
     const suffixStart = starts[at]! >>> SHARED_BITS;
     return copyRange(keyScratch, shared, bytes, suffixStart, suffixStart + length);
   }
@@ -156,6 +160,7 @@ export class KeyArena {
     if (block.usedBytes === 0) {
       block.bytes[0] = Math.min(end - start, MAX_SHARED_BYTES);
       block.usedBytes = copyRange(block.bytes, 1, bytes, start, start + block.bytes[0]);
+      block.base = baseOf(block.bytes);
     }
     if (at >= block.slotCount) block.slotCount = at + 1;
     if (end - start > MAX_INLINE_KEY_BYTES) {
@@ -227,6 +232,7 @@ export class KeyArena {
   loadBlock({ bytes, starts, lengths, longKeys }: KeyArenaBlock): void {
     this.#blocks.push({
       bytes,
+      base: baseOf(bytes),
       usedBytes: bytes.length,
       deadBytes: 0,
       slotCount: lengths.length,
@@ -254,9 +260,14 @@ export class KeyArena {
   }
 }
 
+function baseOf(bytes: Uint8Array): Uint8Array {
+  return copyOf(bytes, 1, 1 + (bytes[0] ?? 0));
+}
+
 function newBlock(slots = BLOCK_SLOTS): Block {
   return {
     bytes: new Uint8Array(INITIAL_BYTES),
+    base: new Uint8Array(0),
     usedBytes: 0,
     deadBytes: 0,
     slotCount: 0,

@@ -28,6 +28,7 @@ import { RevisionHeap } from "./revision-heap.ts";
  * The number of keys from a checkpoint that are added to the hash table per step (about 0.5 ms).
  */
 const HASH_SLOTS_PER_STEP = 2048;
+const NUMBERED_SLOTS_PER_STEP: number = 128 * HASH_SLOTS_PER_STEP;
 const APPEND_SLOTS_PER_STEP: number = 8 * LEAF_SLOTS;
 
 /**
@@ -100,9 +101,9 @@ export class KeyIndex {
     return this.#arena.keyOf(slot);
   }
 
-  /** For comparing keys without creating strings. */
-  get keyBytes(): Pick<KeyArena, "byteAt" | "commonPrefixBytes"> {
-    return this.#arena;
+  /** Sorts slots in place by their keys, none of which may be removed meanwhile. */
+  sortSlots(slots: Uint32Array): Steps {
+    return sortSlots(this.#arena, slots);
   }
 
   /** The number of keys that exist now. */
@@ -367,7 +368,12 @@ export class KeyIndex {
    */
   *finishRestore(): Steps {
     if (this.#keepsOrder) return;
-    const order = yield* sortSlots(this.#arena, this.#slotCount);
+    const order = new Uint32Array(this.#slotCount);
+    for (let slot = 0; slot < order.length; slot++) {
+      order[slot] = slot;
+      if (slot % NUMBERED_SLOTS_PER_STEP === 0) yield STEP_US;
+    }
+    yield* this.sortSlots(order);
     for (let start = 0; start < order.length; start += APPEND_SLOTS_PER_STEP) {
       yield STEP_US;
       this.#order.append(order.slice(start, start + APPEND_SLOTS_PER_STEP));

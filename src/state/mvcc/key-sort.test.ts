@@ -14,7 +14,9 @@ function arenaOf(keys: readonly string[]): KeyArena {
 }
 
 function sorted(keys: readonly string[]): string[] {
-  return Array.from(Job.runSync(sortSlots(arenaOf(keys), keys.length)), (slot) => keys[slot]!);
+  const slots = Uint32Array.from(keys.keys());
+  Job.runSync(sortSlots(arenaOf(keys), slots));
+  return Array.from(slots, (slot) => keys[slot]!);
 }
 
 test("sortSlots orders slots by their keys, however the arena stores the keys", () => {
@@ -23,7 +25,7 @@ test("sortSlots orders slots by their keys, however the arena stores the keys", 
   const suffix = fc.string({ maxLength: 3, unit: fc.constantFrom("\0", "a", "b", "\xff") });
   const key = fc.tuple(prefix, suffix).map((parts) => parts.join(""));
   assertWithSmallLimits(
-    fc.property(fc.uniqueArray(key, { maxLength: 60, size: "max" }), (keys) => {
+    fc.property(fc.array(key, { maxLength: 60, size: "max" }), (keys) => {
       assert.deepEqual(sorted(keys), [...keys].sort());
     }),
   );
@@ -45,7 +47,11 @@ test("a step of sortSlots reads fewer bytes than there are keys", () => {
     reads++;
     return arena.byteAt(slot, index);
   };
-  const sort = sortSlots({ byteAt }, ASCENDING.length);
+  const commonPrefixBytes = (slot: number, other: number, knownBytes: number): number => {
+    reads++;
+    return arena.commonPrefixBytes(slot, other, knownBytes);
+  };
+  const sort = sortSlots({ byteAt, commonPrefixBytes }, Uint32Array.from(ASCENDING.keys()));
   for (let isDone = false; !isDone; reads = 0) {
     isDone = sort.next().done === true;
     assert.ok(reads < ASCENDING.length / 2, `${reads} reads in one step`);

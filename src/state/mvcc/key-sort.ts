@@ -1,5 +1,5 @@
-// Sorts the slots (integer IDs of keys) of the key index by their keys. This is needed after the
-// index has been rebuilt from the database, because the rebuild adds the keys in revision order.
+// Sorts slots (integer IDs of keys) by their keys: all slots after the key index has been rebuilt
+// from the database in revision order, and those of a lease.
 //
 // This is a most-significant-digit radix sort that reads the keys from their storage (`KeyArena`)
 // one byte at a time. A comparison sort would need every key as a string, which takes several times
@@ -16,10 +16,17 @@ const DIGITS = 257;
  * takes about 0.5 ms if most visits miss the CPU cache.
  */
 const STEP_VISITS = 4096;
+/** Comparing this many bytes of two keys costs as much as one visit. */
+const BYTES_PER_VISIT = 32;
+/** The memory of a sort, including the slots themselves. @fixed It follows from the arrays below. */
+export const SORT_BYTES_PER_SLOT = 10;
 
-/** Returns the slots 0 … `count` - 1 in the order of their keys. */
-export function* sortSlots(keys: Pick<KeyArena, "byteAt">, count: number): Steps<Uint32Array> {
-  const order = new Uint32Array(count);
+export type KeyBytes = Pick<KeyArena, "byteAt" | "commonPrefixBytes">;
+
+/** Sorts `order` in place. The keys of its slots must not change meanwhile. */
+export function* sortSlots(keys: KeyBytes, order: Uint32Array): Steps {
+  const count = order.length;
+  if (count < 2) return;
   const unsorted = new Uint32Array(count);
   const digits = new Uint16Array(count);
   /**
@@ -51,16 +58,11 @@ export function* sortSlots(keys: Pick<KeyArena, "byteAt">, count: number): Steps
     return true;
   };
 
-  for (let slot = 0; slot < count; slot++) {
-    order[slot] = slot;
-    // Filling the array is much cheaper than sorting, so one step covers more slots.
-    if (slot % (64 * STEP_VISITS) === 0) yield STEP_US;
-  }
   /**
    * A stack of the ranges that remain to be sorted, as triples of start, end and depth. The keys of
    * `order[start, end)` have the same first `depth` bytes.
    */
-  const ranges = count > 1 ? [0, count, 0] : [];
+  const ranges = [0, count, 0];
   while (ranges.length > 0) {
     const depth = ranges.pop()!;
     const end = ranges.pop()!;
@@ -72,19 +74,30 @@ export function* sortSlots(keys: Pick<KeyArena, "byteAt">, count: number): Steps
       countDigits(at, until, depth);
       if (isStepOver(until - at)) yield STEP_US;
     }
+    if (lowest === highest) {
+      // Keys often share a long prefix. One more pass finds its end, instead of one for each byte.
+      buckets[lowest] = 0;
+      if (lowest === 0) continue;
+      let prefixBytes = Number.POSITIVE_INFINITY;
+      for (let at = start + 1; at < end && prefixBytes > depth + 1; at++) {
+        const commonBytes = keys.commonPrefixBytes(order[start]!, order[at]!, depth + 1);
+        prefixBytes = Math.min(prefixBytes, commonBytes);
+        if (isStepOver(1 + (commonBytes - depth) / BYTES_PER_VISIT)) yield STEP_US;
+      }
+      ranges.push(start, end, prefixBytes);
+      continue;
+    }
     for (let digit = lowest, at = start; digit <= highest; digit++) {
       const size = buckets[digit]!;
       if (size > 1 && digit > 0) ranges.push(at, at + size, depth + 1);
       buckets[digit] = at;
       at += size;
     }
-    // If all keys in the range have the same digit at this depth, no slot has to move.
-    for (let at = start; at < end && lowest < highest; at += STEP_VISITS) {
+    for (let at = start; at < end; at += STEP_VISITS) {
       const until = Math.min(end, at + STEP_VISITS);
       distribute(at, until);
       if (isStepOver(until - at)) yield STEP_US;
     }
     for (let digit = lowest; digit <= highest; digit++) buckets[digit] = 0;
   }
-  return order;
 }
