@@ -292,7 +292,7 @@ function holdsForKey(mvcc: Mvcc, slot: number, compare: CompareView, bytes: Uint
       compareIndexedField(compare, foundVersion, foundCreateRevision, foundMainRevision),
     );
   }
-  mvcc.loadFoundRecord(slot);
+  mvcc.loadFoundRecord(slot, "borrow");
   const { foundBytes, foundStart, foundEnd } = mvcc.records;
   viewKeyValue(foundBytes, foundStart, foundEnd, keyValue);
   if (target === CompareTarget.LEASE) {
