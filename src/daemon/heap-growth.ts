@@ -1,20 +1,28 @@
 // Tunes V8's garbage collector for a server workload. docs/internals/decisions.md says what each of
-// the two adjustments saves.
+// the three adjustments saves.
 //
 // 1. The heap may double between full collections, like Go's GOGC=100, and a small heap may grow by
 //    64 MiB unless the member is idle. By default V8 collects after a few megabytes, and counts
 //    socket and file buffers as growth. Growth is capped at half of the free memory.
-// 2. Freed memory is returned to the kernel, because fragmentation would otherwise keep raising the
+// 2. Log entries are not pooled, so large writes allocate many buffers but few objects. Minor
+//    collections then become rare, so dead buffers pile up and trigger full collections. While that
+//    happens, we request a minor collection for every 8 MiB of new buffers.
+// 3. Freed memory is returned to the kernel, because fragmentation would otherwise keep raising the
 //    RSS.
 //
 // Do not use `vm.measureMemory` to request a collection. If a context is created while a
 // measurement is pending, V8's next full collection may never end.
 
-import { PerformanceObserver, performance } from "node:perf_hooks";
-import { setFlagsFromString } from "node:v8";
+import { constants, PerformanceObserver, performance } from "node:perf_hooks";
+import { getHeapStatistics, setFlagsFromString } from "node:v8";
 import { bufferPool } from "../base/buffer-pool.ts";
 import { discardPages, trimMemory } from "../io/libc.ts";
-import { processMemory, rssBytes, unaccountedMemoryBytes } from "./telemetry/process-info.ts";
+import {
+  collectYoungGeneration,
+  processMemory,
+  rssBytes,
+  unaccountedMemoryBytes,
+} from "./telemetry/process-info.ts";
 
 /**
  * The growth that a busy member allows even for a small heap, because a full collection takes 50 ms
@@ -39,6 +47,59 @@ const IDLE_TRIM_RATIO = 0.01;
 const MAX_IDLE_UTILIZATION = 0.05;
 /** The minimum time between two trims, which cause page faults. */
 const TRIM_PERIOD_MS = 10_000;
+
+/**
+ * We request a minor collection when buffer memory has grown by this much. V8 would run a full
+ * collection after 64 MiB.
+ */
+const YOUNG_BUFFER_BYTES = 8 * 1024 * 1024;
+const BUFFER_POLL_MS = 10;
+/**
+ * Polling stops after this long without a minor collection, so an idle member has no extra timer.
+ */
+const BUFFER_POLL_TIMEOUT_MS = 1000;
+
+/** Frees short-lived buffers before they add up to a full collection. */
+export class BufferCollector {
+  readonly #readBufferBytes: () => number;
+  readonly #collect: () => void;
+  #timer: NodeJS.Timeout | undefined;
+  /**
+   * The lowest buffer memory since the last collection, which is the baseline for measuring growth.
+   * One reading right after a collection would be too high, since V8 frees buffers asynchronously.
+   */
+  #minBytes = 0;
+  #idleMs = 0;
+
+  constructor(readBufferBytes: () => number, collect: () => void) {
+    this.#readBufferBytes = readBufferBytes;
+    this.#collect = collect;
+  }
+
+  /** Polls until buffer memory stops growing. Call it after every full collection. */
+  start(): void {
+    this.#minBytes = Number.POSITIVE_INFINITY;
+    this.#idleMs = 0;
+    if (this.#timer === undefined) this.#schedulePoll();
+  }
+
+  #schedulePoll(): void {
+    this.#timer = setTimeout(() => this.#poll(), BUFFER_POLL_MS).unref();
+  }
+
+  #poll(): void {
+    const bytes = this.#readBufferBytes();
+    this.#minBytes = Math.min(this.#minBytes, bytes);
+    this.#idleMs += BUFFER_POLL_MS;
+    if (bytes - this.#minBytes >= YOUNG_BUFFER_BYTES) {
+      this.#collect();
+      this.#minBytes = bytes;
+      this.#idleMs = 0;
+    }
+    if (this.#idleMs < BUFFER_POLL_TIMEOUT_MS) this.#schedulePoll();
+    else this.#timer = undefined;
+  }
+}
 
 /** Returns the allowed growth as a percentage of the used heap. */
 export function heapGrowthPercent(usedBytes: number, freeBytes: number, isIdle = false): number {
@@ -70,10 +131,20 @@ export function startGcTuning(): void {
     setFlagsFromString(`--heap-growing-percent=${percent}`);
   };
   updateGrowth();
-  new PerformanceObserver(() => {
+  const readBufferBytes = (): number => getHeapStatistics().external_memory;
+  const buffers = new BufferCollector(readBufferBytes, collectYoungGeneration);
+  onCollections((hasFull) => {
+    if (hasFull) buffers.start();
     if (performance.now() - updatedAtMs >= MIN_UPDATE_INTERVAL_MS) updateGrowth();
-  }).observe({ type: "gc" });
+  });
   startTrimming();
+}
+
+function onCollections(task: (hasFull: boolean) => void): void {
+  const isFull = (entry: object): boolean =>
+    (entry as { detail: { kind: number } }).detail.kind === constants.NODE_PERFORMANCE_GC_MAJOR;
+  const observer = new PerformanceObserver((list) => task(list.getEntries().some(isFull)));
+  observer.observe({ type: "gc" });
 }
 
 /**

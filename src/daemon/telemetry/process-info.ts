@@ -88,7 +88,7 @@ export function unaccountedMemoryBytes(): number {
 }
 
 /** Runs a minor collection, which takes a millisecond or two. */
-function collectYoungGeneration(): void {
+export function collectYoungGeneration(): void {
   garbageCollector()({ type: "minor" });
 }
 
