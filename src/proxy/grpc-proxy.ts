@@ -116,9 +116,6 @@ const NO_UP_TO_DATE_MEMBER = new RpcError(
 );
 
 const identity = (bytes: Uint8Array): Uint8Array => bytes;
-/** Copies a response that is a view into the connection's read buffer. */
-const copy = (bytes: Uint8Array): Uint8Array =>
-  bytes.length === bytes.buffer.byteLength ? bytes : copyOf(bytes);
 
 /** Sends a large response in chunks, without a copy. Calls `done` once it is no longer needed. */
 function sendResponse(call: UnaryCall, response: Uint8Array, done: () => void): void {
@@ -290,7 +287,13 @@ export class GrpcProxy {
     const translated = translate.request(bytes);
     const { effect } = METHODS.get(path)!;
     const options = { ...upstreamOptions(call), signal };
-    const method = { path, effect, encode: identity, decode: copy, responseOwner: call } as const;
+    const method = {
+      path,
+      effect,
+      encode: identity,
+      decode: identity,
+      responseOwner: call,
+    } as const;
     const forward = async (): Promise<Uint8Array> =>
       (await this.#leasing?.handle(path, translated, options)) ??
       (await this.#upstream.unary(method, translated, options));
@@ -364,7 +367,7 @@ export class GrpcProxy {
     const rejection = namespaceError(path, this.#options.namespace);
     const stream =
       rejection === undefined
-        ? this.#upstream.stream({ path, encode: identity, decode: copy }, options)
+        ? this.#upstream.stream({ path, encode: identity, decode: identity }, options)
         : Promise.reject(rejection);
     const forwardResponses = async (): Promise<void> => {
       const upstream = await stream;

@@ -10,6 +10,7 @@
 // never gets an entry that is older than something that this proxy has already written or read
 // linearizably. Only the TTL limits how long a write through another server goes unnoticed.
 
+import { copyOf } from "../base/copy-bytes.ts";
 import { KeyedMap } from "../base/keyed-map.ts";
 import { latin1 } from "../base/latin1.ts";
 import { Gauge } from "../base/metrics.ts";
@@ -67,7 +68,8 @@ export class ReadCache {
     const isSmall = key.length + response.length <= MAX_CACHE_ENTRY_BYTES;
     if (isSmall && revisionOf(response) >= this.#revision) {
       if (entries.size >= MAX_CACHE_ENTRIES) entries.clear();
-      entries.set(key, { response, sentAtMs: nowMs });
+      // A small response shares its memory with others, which the entry would keep alive.
+      entries.set(key, { response: copyOf(response), sentAtMs: nowMs });
     }
     return response;
   }

@@ -13,6 +13,7 @@
 // No event is stored. A new watcher gets its start revision from a member, never from the proxy.
 // If a member fails, the client library's `Watcher` resumes on another member.
 
+import { BufferPool } from "../base/buffer-pool.ts";
 import { copyOf } from "../base/copy-bytes.ts";
 import { KeyedMap } from "../base/keyed-map.ts";
 import { latin1 } from "../base/latin1.ts";
@@ -25,10 +26,12 @@ import { Errors } from "../wire/errors.ts";
 import {
   encodeWatchCreateRequest,
   encodeWatchResponse,
+  sizeWatchResponse,
   type WatchCreateRequest,
   type WatchRequest,
   type WatchResponse,
   type WatchResponseInit,
+  writeWatchResponse,
 } from "../wire/generated/codecs/rpc-watch.ts";
 import { sizeBig, writeBig } from "../wire/protobuf/writer.ts";
 import type { StreamCall, StreamHandler } from "../wire/rpc.ts";
@@ -54,6 +57,8 @@ const PROGRESS_POLL_MS = 500;
  * drain.
  */
 export const MAX_QUEUED_BYTES: number = 1 << 20;
+
+const encodingBuffers = new BufferPool({ maxBuffers: 1 });
 
 export class WatchCoalescer {
   /** The number of upstream watchers saved by coalescing. */
@@ -103,6 +108,7 @@ export class WatchCoalescer {
     const [survivor, merged] =
       other.nextRevision <= watch.nextRevision ? [other, watch] : [watch, other];
     this.#coalesced.set(watch.coalescingKey, survivor);
+    const isProgressAwaited = watch.isProgressAwaited || merged.isProgressAwaited;
     for (const client of merged.clients) {
       client.nextRevision = Math.max(client.nextRevision, merged.nextRevision);
       survivor.add(client);
@@ -110,8 +116,9 @@ export class WatchCoalescer {
     // Only one more upstream watch is saved, however many clients the closed watch had.
     this.coalescedWatchers.add(1);
     merged.close();
-    // Some clients may be waiting for a progress notification that the closed watch requested.
-    survivor.requestProgress();
+    // Repeat the closed watch's progress request. A request after every merge would take quadratic
+    // time, because each response visits all clients.
+    if (isProgressAwaited) survivor.requestProgress();
   }
 
   stopAcceptingMerges(watch: UpstreamWatch): void {
@@ -137,6 +144,10 @@ class UpstreamWatch {
     const create = { ...client.create, startRevision: client.nextRevision };
     this.#watcher = new Watcher(coalescer.upstream, create, client.stream.options);
     this.add(client);
+  }
+
+  get isProgressAwaited(): boolean {
+    return [...this.clients].some((client) => client.stream.awaitsProgressOf(client));
   }
 
   add(client: ClientWatcher): void {
@@ -210,11 +221,14 @@ class UpstreamWatch {
     this.#coalescer.translate(response);
     this.#coalescer.coalescedResponses.add(this.clients.size - 1);
     // Encode once, without a watch ID (protobuf omits 0). `sendEncoded` appends each client's ID.
-    const message = encodeWatchResponse({ ...response, watchId: 0n });
+    const shared = { ...response, watchId: 0n };
+    const buffer = encodingBuffers.acquire(sizeWatchResponse(shared));
+    const message = buffer.subarray(0, writeWatchResponse(shared, buffer, 0));
     for (const client of this.clients) {
       if (firstRevision >= client.nextRevision) client.stream.sendEncoded(client.id, message);
       else client.sendUnseen(response);
     }
+    encodingBuffers.release(buffer);
   }
 
   /** Forwards a progress notification. */
@@ -442,6 +456,10 @@ class ClientStream implements StreamHandler {
   send(response: WatchResponseInit): void {
     // The ID 0 appends nothing, because `response` already contains the watch ID.
     this.sendEncoded(0n, encodeWatchResponse(response));
+  }
+
+  awaitsProgressOf(watcher: ClientWatcher): boolean {
+    return this.#unreported.has(watcher);
   }
 
   /** Records a watcher's progress. Sends one notification when all watchers have reported. */
