@@ -12,6 +12,7 @@ import { isIP, type LookupFunction, type OnReadOpts, Socket } from "node:net";
 import type { DetailedPeerCertificate, SecureContext } from "node:tls";
 import { allocUninitialized } from "../base/alloc.ts";
 import { externalError } from "../base/assert.ts";
+import { endLoan } from "../base/loans.ts";
 import { DnsError, TIMED_OUT } from "./dns-query.ts";
 import { nodeTls } from "./lazy-node.ts";
 import { certificateFromDer } from "./pem.ts";
@@ -86,6 +87,7 @@ function onreadOptions(onData: (bytes: Uint8Array) => void): OnReadOpts {
   const buffer = (readBuffer ??= allocUninitialized(READ_BUFFER_BYTES));
   const callback = (length: number): boolean => {
     onData(buffer.subarray(0, length));
+    endLoan(buffer, length);
     return true;
   };
   return { buffer, callback };
