@@ -108,8 +108,8 @@ export class Candidate {
    */
   async enter(value?: Uint8Array, options: WaitOptions = {}): Promise<void> {
     const { lease, signal } = this.#session;
-    const combinedAbort = new CombinedAbort(options.signal ? [signal, options.signal] : [signal]);
-    const waitOptions = { ...options, signal: combinedAbort.signal };
+    const combinedAbort = options.signal && new CombinedAbort([signal, options.signal]);
+    const waitOptions = { ...options, signal: combinedAbort?.signal ?? signal };
     const reads = [
       { requestRange: { key: this.key } },
       { requestRange: queueRangeRequest(this.#prefix) },
@@ -128,7 +128,7 @@ export class Candidate {
       if (this.#revision === 0) await this.#abandon(createRevision);
       throw signal.aborted ? SESSION_EXPIRED : error;
     } finally {
-      combinedAbort.release();
+      combinedAbort?.release();
     }
   }
 

@@ -26,6 +26,9 @@ const RENEWALS_PER_TTL = 3;
 /** A renewal times out after TTL/6, which leaves time to try two more members. */
 const TIMEOUTS_PER_TTL = 6;
 
+/** The default `AbortError`, created once, because each lock has a session that ends with it. */
+let orphanReason: unknown;
+
 /** The part of a `Client` that sessions, locks and elections need. */
 export interface HasEngine {
   readonly engine: CallEngine;
@@ -117,7 +120,7 @@ export class Session {
   /** Stops renewing. The lease expires after its TTL unless another process takes it over. */
   orphan(): void {
     this.detach();
-    this.#ended.abort();
+    this.#ended.abort((orphanReason ??= AbortSignal.abort().reason));
     this.#wake();
   }
 
