@@ -72,7 +72,7 @@ export interface ConnectOptions {
 }
 
 /** Node's own reads take at most 64 KiB. Larger ones save system calls on large responses. */
-export const READ_BUFFER_BYTES: number = 256 << 10;
+const READ_BUFFER_BYTES = 256 << 10;
 
 /** Only Node.js is known to implement `onread` for both TCP and TLS. */
 const SUPPORTS_ONREAD = !("bun" in process.versions || "deno" in process.versions);

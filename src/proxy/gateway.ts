@@ -4,9 +4,9 @@
 
 import type { Socket } from "node:net";
 import { assert } from "../base/assert.ts";
-import { BufferPool } from "../base/buffer-pool.ts";
+import { bufferPool } from "../base/buffer-pool.ts";
 import type { Logger } from "../base/log.ts";
-import { type ConnectOptions, connectSocket, READ_BUFFER_BYTES } from "../net/connect.ts";
+import { type ConnectOptions, connectSocket } from "../net/connect.ts";
 import { lookupHost } from "../net/resolver.ts";
 import { Listener } from "../net/server/listener.ts";
 import type { SrvEndpoint } from "../net/srv-endpoints.ts";
@@ -22,8 +22,6 @@ const DIAL_TIMEOUT_MS = 2000;
  * a weight. RFC 2782 asks for "a very small chance", and etcd uses this one.
  */
 const UNWEIGHTED_SHARE = 0.01;
-
-const responseBuffers = new BufferPool();
 
 /** `url` may also be `host:port`. The priority and the weight default to 0. */
 export type GatewayEndpoint = Pick<SrvEndpoint, "url"> & Partial<SrvEndpoint>;
@@ -185,10 +183,10 @@ export class Gateway {
  * taken all the bytes, so a slow client holds only one buffer.
  */
 function relay(bytes: Uint8Array, from: Socket, to: Socket): void {
-  const buffer = responseBuffers.acquire(Math.max(READ_BUFFER_BYTES, bytes.length));
+  const buffer = bufferPool.acquire(bytes.length);
   buffer.set(bytes);
   to.write(buffer.subarray(0, bytes.length), () => {
-    responseBuffers.release(buffer);
+    bufferPool.release(buffer);
     if (from.isPaused() && to.writableLength === 0) from.resume();
   });
   if (to.writableLength > 0) from.pause();

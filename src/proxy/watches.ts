@@ -13,7 +13,7 @@
 // No event is stored. A new watcher gets its start revision from a member, never from the proxy.
 // If a member fails, the client library's `Watcher` resumes on another member.
 
-import { BufferPool } from "../base/buffer-pool.ts";
+import { bufferPool } from "../base/buffer-pool.ts";
 import { copyOf } from "../base/copy-bytes.ts";
 import { KeyedMap } from "../base/keyed-map.ts";
 import { latin1 } from "../base/latin1.ts";
@@ -57,8 +57,6 @@ const PROGRESS_POLL_MS = 500;
  * drain.
  */
 export const MAX_QUEUED_BYTES: number = 1 << 20;
-
-const encodingBuffers = new BufferPool({ maxBuffers: 1 });
 
 export class WatchCoalescer {
   /** The number of upstream watchers saved by coalescing. */
@@ -222,13 +220,13 @@ class UpstreamWatch {
     this.#coalescer.coalescedResponses.add(this.clients.size - 1);
     // Encode once, without a watch ID (protobuf omits 0). `sendEncoded` appends each client's ID.
     const shared = { ...response, watchId: 0n };
-    const buffer = encodingBuffers.acquire(sizeWatchResponse(shared));
+    const buffer = bufferPool.acquire(sizeWatchResponse(shared));
     const message = buffer.subarray(0, writeWatchResponse(shared, buffer, 0));
     for (const client of this.clients) {
       if (firstRevision >= client.nextRevision) client.stream.sendEncoded(client.id, message);
       else client.sendUnseen(response);
     }
-    encodingBuffers.release(buffer);
+    bufferPool.release(buffer);
   }
 
   /** Forwards a progress notification. */
