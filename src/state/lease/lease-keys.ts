@@ -55,7 +55,7 @@ export function leaseKeyEncoder(index: KeyIndex): {
   write(slot: number, target: Uint8Array, at: number): number;
 } {
   return {
-    size: (slot) => 1 + sizeDelimited(index.keyOf(slot).length),
+    size: (slot) => 1 + sizeDelimited(index.keyLengthOf(slot)),
     write(slot, target, at) {
       const key = index.keyOf(slot);
       target[at] = KEYS_TAG;

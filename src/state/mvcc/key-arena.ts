@@ -80,6 +80,19 @@ export class KeyArena {
     return length === LONG_KEY_MARKER ? this.#longKeys.get(slot)! : latin1(keyScratch, 0, length);
   }
 
+  lengthOf(slot: number): number {
+    const { starts, lengths } = this.#blocks[slot >>> BLOCK_BITS]!;
+    const at = slot & BLOCK_MASK;
+    if (lengths[at] === LONG_KEY_MARKER) return this.#longKeys.get(slot)!.length;
+    return (starts[at]! & MAX_SHARED_BYTES) + lengths[at]!;
+  }
+
+  /** Returns an array that begins with the key, and is valid until the next call to any arena. */
+  borrow(slot: number): Uint8Array {
+    const isLong = this.#copyToScratch(slot) === LONG_KEY_MARKER;
+    return isLong ? latin1Bytes(this.#longKeys.get(slot)!) : keyScratch;
+  }
+
   /** Reports whether the key of the slot is `bytes[start, end)`. */
   equals(slot: number, bytes: Uint8Array, start: number, end: number): boolean {
     const { bytes: blockBytes, starts, lengths } = this.#blocks[slot >>> BLOCK_BITS]!;
@@ -199,11 +212,7 @@ export class KeyArena {
 
   /** Copies the key in `fromSlot` of the arena `from` to `slot` of this arena. */
   copy(slot: number, from: KeyArena, fromSlot: number): void {
-    const length = from.#copyToScratch(fromSlot);
-    if (length === LONG_KEY_MARKER) {
-      const longKey = latin1Bytes(from.#longKeys.get(fromSlot)!);
-      this.set(slot, longKey, 0, longKey.length);
-    } else this.set(slot, keyScratch, 0, length);
+    this.set(slot, from.borrow(fromSlot), 0, from.lengthOf(fromSlot));
   }
 
   /** Returns views of the block that starts at `slot`, limited to `count` slots. */

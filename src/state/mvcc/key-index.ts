@@ -101,6 +101,15 @@ export class KeyIndex {
     return this.#arena.keyOf(slot);
   }
 
+  keyLengthOf(slot: number): number {
+    return this.#arena.lengthOf(slot);
+  }
+
+  /** Returns an array that begins with the key. The next call to any index may overwrite it. */
+  borrowKey(slot: number): Uint8Array {
+    return this.#arena.borrow(slot);
+  }
+
   /** Sorts slots in place by their keys, none of which may be removed meanwhile. */
   sortSlots(slots: Uint32Array): Steps {
     return sortSlots(this.#arena, slots);

@@ -2,7 +2,6 @@
 // loader, and the cursor for key order. A read runs in steps of bounded work, so that it does not
 // block the event loop. See range.ts for an overview.
 
-import { writeLatin1 } from "../../base/latin1.ts";
 import { SortOrder, SortTarget } from "../../wire/generated/messages/rpc-kv.ts";
 import { KeyValueView, viewKeyValue, writeKeyValueOf } from "../../wire/key-value.ts";
 import type { RangeView } from "../../wire/kv-requests.ts";
@@ -225,17 +224,14 @@ export class KeysOnlyEncoder {
     const { history } = mvcc.index;
     history.findNewest(slot);
     const { foundCreateRevision, foundVersion } = history;
-    const key = mvcc.index.keyOf(slot);
-    // The encoder needs the key as bytes, so write it temporarily into the same buffer, after the
-    // space for the output.
-    const start = this.#reserve(2 * key.length + OVERHEAD_BYTES);
+    const keyLength = mvcc.index.keyLengthOf(slot);
+    const key = mvcc.index.borrowKey(slot);
+    const start = this.#reserve(keyLength + OVERHEAD_BYTES);
     const target = this.#bytes;
-    const keyStart = start + key.length + OVERHEAD_BYTES;
-    const keyEnd = writeLatin1(key, target, keyStart);
     // biome-ignore format: twelve arguments are easier to read on two lines
     this.#at = writeKeyValueOf(
-      target, start, target, keyStart, keyEnd, foundCreateRevision, main, foundVersion,
-      target, /* valueStart */ 0, /* valueEnd */ 0, lease,
+      target, start, key, 0, keyLength, foundCreateRevision, main, foundVersion,
+      key, /* valueStart */ 0, /* valueEnd */ 0, lease,
     );
     kvs.push(target, start, this.#at);
     return true;

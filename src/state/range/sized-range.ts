@@ -18,7 +18,6 @@
 
 import { assert } from "../../base/assert.ts";
 import type { Steps } from "../../base/job.ts";
-import { writeLatin1 } from "../../base/latin1.ts";
 import { COPY_BATCH_BYTES } from "../../storage/background-copier.ts";
 import { MAX_COPIES, RecordCopies } from "../../storage/record-copies.ts";
 import {
@@ -421,7 +420,7 @@ export class SizedRange {
     const { index } = this.#mvcc;
     const { foundCreateRevision, foundMainRevision, foundVersion } = index.history;
     return sizeKeyValueOf(
-      index.keyOf(slot).length,
+      index.keyLengthOf(slot),
       foundCreateRevision,
       foundMainRevision,
       foundVersion,
@@ -443,13 +442,12 @@ export class SizedRange {
       copies.add(foundMainRevision, foundSubRevision, size, start, checksum);
       return;
     }
-    const key = index.keyOf(slot);
-    const keyBytes = keyScratch(key.length);
-    writeLatin1(key, keyBytes, 0);
+    const keyLength = index.keyLengthOf(slot);
+    const key = index.borrowKey(slot);
     // biome-ignore format: twelve arguments are easier to read on two lines
     writeKeyValueOf(
-      bytes, start, keyBytes, 0, key.length, foundCreateRevision, foundMainRevision, foundVersion,
-      keyBytes, /* valueStart */ 0, /* valueEnd */ 0, this.#foundLease,
+      bytes, start, key, 0, keyLength, foundCreateRevision, foundMainRevision, foundVersion,
+      key, /* valueStart */ 0, /* valueEnd */ 0, this.#foundLease,
     );
   }
 
@@ -457,11 +455,4 @@ export class SizedRange {
     const expectedKeys = maxBytes / (this.sizeBytes / this.keyCount);
     return Math.min(Math.ceil(expectedKeys) + SPARE_KEYS, slots.length);
   }
-}
-
-let keyBuffer: Uint8Array = new Uint8Array(1024);
-
-function keyScratch(length: number): Uint8Array {
-  if (length > keyBuffer.length) keyBuffer = new Uint8Array(length);
-  return keyBuffer;
 }
