@@ -5,8 +5,8 @@
 // memory reducer runs more whenever the load is light. Each frees a megabyte or two.
 
 import { setFlagsFromString } from "node:v8";
+import { collectAllGenerations } from "../io/garbage-collector.ts";
 import { cpuLimitCores } from "../io/host-limits.ts";
-import { collectAllGenerations } from "./telemetry/process-info.ts";
 
 let isTuned = false;
 

@@ -122,9 +122,9 @@ function childIndex(branch: Page, main: number, high: number, low: number, sub: 
   // A key of this page has the same main revision, so the sub revision decides. With large values,
   // that is true of most records, and usually of only that key.
   if (compareAt(branch, index, high, low, sub) <= 0) return index;
-  const bound = lowerBound(branch, high, low, sub);
-  if (bound < branch.count && compareAt(branch, bound, high, low, sub) === 0) return bound;
-  return Math.max(bound - 1, 0);
+  const first = floorIndex(branch.searchIndex!, main - 1) + 1;
+  // The last key that is at most the revision precedes the first one above it.
+  return Math.max(lowerBound(branch, high, low, sub + 1, first, index) - 1, 0);
 }
 
 /**
@@ -181,9 +181,16 @@ function floorIndex(mainRevisions: Float64Array, main: number): number {
   return from - 1;
 }
 
-function lowerBound(page: Page, high: number, low: number, sub: number): number {
-  let from = 0;
-  let to = page.count;
+function lowerBound(
+  page: Page,
+  high: number,
+  low: number,
+  sub: number,
+  start = 0,
+  end: number = page.count,
+): number {
+  let from = start;
+  let to = end;
   while (from < to) {
     const middle = (from + to) >> 1;
     if (compareAt(page, middle, high, low, sub) < 0) from = middle + 1;

@@ -4,8 +4,7 @@
 import { readdirSync } from "node:fs";
 import { stat, statfs } from "node:fs/promises";
 import { resolve } from "node:path";
-import { getHeapStatistics, setFlagsFromString } from "node:v8";
-import { runInNewContext } from "node:vm";
+import { getHeapStatistics } from "node:v8";
 import type { ProcessInfo } from "../../api/http/endpoints.ts";
 import type { Metric, Sample, Scrape } from "../../api/http/exposition.ts";
 import { counters, gauges, oncePerScrape } from "../../api/http/exposition.ts";
@@ -13,6 +12,7 @@ import { bufferPool } from "../../base/buffer-pool.ts";
 import { KeyedMap, KeyedSet } from "../../base/keyed-map.ts";
 import { redactSecrets } from "../../cli/redact.ts";
 import { blockBytesAsync } from "../../io/block-size.ts";
+import { collectYoungGeneration } from "../../io/garbage-collector.ts";
 import {
   memoryLimitBytes,
   resourceLimit,
@@ -86,30 +86,6 @@ export function unaccountedMemoryBytes(): number {
   const { total_physical_size: heapBytes, external_memory: bufferBytes } = getHeapStatistics();
   return rssBytes() - fileBackedRssBytes() - heapBytes - bufferBytes;
 }
-
-/** Runs a minor collection, which takes a millisecond or two. */
-export function collectYoungGeneration(): void {
-  garbageCollector()({ type: "minor" });
-}
-
-/** Runs a full collection. */
-export function collectAllGenerations(): void {
-  garbageCollector()();
-}
-
-function garbageCollector(): GcFunction {
-  if (cachedGc === undefined) {
-    setFlagsFromString("--expose-gc");
-    cachedGc = runInNewContext("gc") as GcFunction;
-  }
-  return cachedGc;
-}
-
-type GcFunction = (options?: {
-  readonly type: "minor" | "major";
-  readonly flavor?: "last-resort";
-}) => void;
-let cachedGc: GcFunction | undefined;
 
 let lastRssBytes = 0;
 
