@@ -16,13 +16,9 @@
 import { constants, PerformanceObserver, performance } from "node:perf_hooks";
 import { getHeapStatistics, setFlagsFromString } from "node:v8";
 import { bufferPool } from "../base/buffer-pool.ts";
+import { collectYoungGeneration } from "../io/garbage-collector.ts";
 import { discardPages, trimMemory } from "../io/libc.ts";
-import {
-  collectYoungGeneration,
-  processMemory,
-  rssBytes,
-  unaccountedMemoryBytes,
-} from "./telemetry/process-info.ts";
+import { processMemory, rssBytes, unaccountedMemoryBytes } from "./telemetry/process-info.ts";
 
 /**
  * The growth that a busy member allows even for a small heap, because a full collection takes 50 ms

@@ -9,7 +9,10 @@ import { runInNewContext } from "node:vm";
  */
 const MIN_HEAP_LIMIT_BYTES = 10 * 1024 * 1024;
 
-type GcFunction = (options?: { readonly type: "minor" | "major" }) => void;
+type GcFunction = (options?: {
+  readonly type: "minor" | "major";
+  readonly flavor?: "last-resort";
+}) => void;
 let cachedGc: GcFunction | undefined;
 
 /** Runs a minor collection, which takes a millisecond or two. */
@@ -34,7 +37,8 @@ export function preventExitDeadlock(): void {
   });
 }
 
-function garbageCollector(): GcFunction {
+/** Returns V8's `gc` function. */
+export function garbageCollector(): GcFunction {
   if (cachedGc === undefined) {
     setFlagsFromString("--expose-gc");
     cachedGc = runInNewContext("gc") as GcFunction;

@@ -12,7 +12,7 @@ import { bufferPool } from "../../base/buffer-pool.ts";
 import { KeyedMap, KeyedSet } from "../../base/keyed-map.ts";
 import { redactSecrets } from "../../cli/redact.ts";
 import { blockBytesAsync } from "../../io/block-size.ts";
-import { collectYoungGeneration } from "../../io/garbage-collector.ts";
+import { collectYoungGeneration, garbageCollector } from "../../io/garbage-collector.ts";
 import {
   memoryLimitBytes,
   resourceLimit,
