@@ -18,7 +18,10 @@ const DIGITS = 257;
 const STEP_VISITS = 4096;
 /** Comparing this many bytes of two keys costs as much as one visit. */
 const BYTES_PER_VISIT = 32;
-/** The memory of a sort, including the slots themselves. @fixed It follows from the arrays below. */
+/**
+ * The memory of a sort, including the slots themselves.
+ * @fixed It follows from the arrays below.
+ */
 export const SORT_BYTES_PER_SLOT = 10;
 
 export type KeyBytes = Pick<KeyArena, "byteAt" | "commonPrefixBytes">;
