@@ -10,7 +10,7 @@ import type { Steps } from "../../base/job.ts";
 import { KeyedSet } from "../../base/keyed-map.ts";
 import { latin1 } from "../../base/latin1.ts";
 import { pushAll } from "../../base/lists.ts";
-import { putCostForLengths } from "../../state/accounting/quota.ts";
+import { txnCostBytes } from "../../state/accounting/quota.ts";
 import { decodeRangeEnd } from "../../state/mvcc/mvcc.ts";
 import { compareHasKey } from "../../state/txn/txn-plan.ts";
 import { hasTooManyTxnElements } from "../../wire/element-limits.ts";
@@ -128,7 +128,7 @@ export class TxnCheck {
     } else if (check.#hasConflict) check.error = Errors.DuplicateKey;
     else {
       check.body = check.#output.finish();
-      check.costBytes = costOf(branches);
+      check.costBytes = txnCostBytes(check.body, 0, check.body.length);
     }
     return check;
   }
@@ -165,7 +165,6 @@ export class TxnCheck {
           this.#output.end(txn);
           this.#output.end(op);
           branch.nested.push(nested);
-          branch.costBytes += costOf(nested);
         }
         if (this.#needsDecoding) return undefined;
         yield ELEMENT_COST_US;
@@ -214,9 +213,7 @@ export class TxnCheck {
     this.mayWrite = true;
     if (field === OpField.Put) {
       viewPut(bytes, start, end, put);
-      const key = latin1(bytes, put.keyStart, put.keyEnd);
-      branch.puts.push(key);
-      branch.costBytes += putCostForLengths(key.length, put.valueEnd - put.valueStart);
+      branch.puts.push(latin1(bytes, put.keyStart, put.keyEnd));
       return checkPutView(put);
     }
     // etcd returns this error for an operation that has no request set.
@@ -262,10 +259,6 @@ function tagOf(field: number): number {
 
 type Branches = readonly [success: Branch, failure: Branch];
 
-function costOf([success, failure]: Branches): number {
-  return Math.max(success.costBytes, failure.costBytes);
-}
-
 interface Deletion {
   readonly from: string;
   readonly to: string | undefined;
@@ -276,7 +269,6 @@ class Branch {
   readonly puts: string[] = [];
   readonly deletions: Deletion[] = [];
   readonly nested: Branches[] = [];
-  costBytes = 0;
   /** The first `#indexedCount` deletions. They are indexed only when a put is checked. */
   readonly #deletedRanges = new IntervalTree<null>();
   #indexedCount = 0;
