@@ -93,7 +93,8 @@ async function browseAsRestrictedUser(page: Page, api: Api): Promise<void> {
   await api("auth/role/revoke", { role: "bob", key: btoa("/t/a") });
   await pollNow(page);
   await see(page, "Permission denied for user bob.");
-  assert.doesNotMatch(await mainText(page), /value of/);
+  // The list and the value are separate requests, and either may be rejected first.
+  await page.getByText("value of").waitFor({ state: "detached" });
 
   await page.getByLabel("Search keys").fill("item-2");
   await page.getByRole("link", { name: "/items/item-2" }).waitFor();
