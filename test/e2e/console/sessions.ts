@@ -12,7 +12,6 @@ import {
   folder,
   keyRoute,
   logIn,
-  mainText,
   navigate,
   openPage,
   type Page,
