@@ -3,15 +3,21 @@ import { execFileSync } from "node:child_process";
 import { test } from "node:test";
 import { TYPESCRIPT_ARGS } from "../../tools/paths.ts";
 
-test("a process with a large heap collects it before it exits", () => {
-  // The deadlock itself is a race between threads, so this checks for what rules it out.
+/** Returns what is left of an unreachable buffer when a process exits. */
+function lengthAtExit(allocatedBytes: number): string {
   const script = `
     const { preventExitDeadlock } = await import("${new URL("garbage-collector.ts", import.meta.url)}");
-    const buffers = new WeakRef([Buffer.alloc(16 << 20)]);
-    await new Promise(setImmediate);
     preventExitDeadlock();
-    process.on("exit", () => console.log(buffers.deref()?.length));
+    const buffers = new WeakRef([Buffer.alloc(${allocatedBytes})]);
+    await new Promise(setImmediate);
+    process.on("exit", () => console.log(buffers.deref()?.[0].length));
     process.exit(0);`;
   const args = [...TYPESCRIPT_ARGS, "--input-type=module", "--eval", script];
-  assert.equal(execFileSync(process.execPath, args, { encoding: "utf8" }), "undefined\n");
+  return execFileSync(process.execPath, args, { encoding: "utf8" }).trim();
+}
+
+// The deadlock itself is a race between threads, so this checks for what rules it out.
+test("a process collects its heap before it exits, unless it has hardly allocated anything", () => {
+  assert.equal(lengthAtExit(16 << 20), "undefined");
+  assert.equal(lengthAtExit(100), "100");
 });

@@ -4,10 +4,12 @@ import { getHeapStatistics, setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
 
 /**
- * V8 puts the old generation's limit at least 8 MiB above its size, which starts at over 2 MiB. A
- * process with less than this in its heap and buffers has therefore not reached the limit.
+ * V8 puts the heap's limit at least 8 MiB above its size, so a process that has grown by less than
+ * half of that since startup is not at the limit.
+ * A collection would make a short command a fifth slower.
+ * @fixed It follows from a constant in V8.
  */
-const MIN_HEAP_LIMIT_BYTES = 10 * 1024 * 1024;
+const SAFE_GROWTH_BYTES = 4 * 1024 * 1024;
 
 type GcFunction = (options?: {
   readonly type: "minor" | "major";
@@ -31,10 +33,15 @@ export function collectAllGenerations(): void {
  * (nodejs/node#54918). A last collection releases that thread and raises the limit.
  */
 export function preventExitDeadlock(): void {
+  const startBytes = allocatedBytes();
   process.once("exit", () => {
-    const { used_heap_size: heapBytes, external_memory: bufferBytes } = getHeapStatistics();
-    if (heapBytes + bufferBytes >= MIN_HEAP_LIMIT_BYTES) collectAllGenerations();
+    if (allocatedBytes() - startBytes >= SAFE_GROWTH_BYTES) collectAllGenerations();
   });
+}
+
+function allocatedBytes(): number {
+  const { used_heap_size: heapBytes, external_memory: bufferBytes } = getHeapStatistics();
+  return heapBytes + bufferBytes;
 }
 
 /** Returns V8's `gc` function. */
