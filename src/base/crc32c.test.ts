@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 import fc from "fast-check";
 import { assertWithSmallLimits } from "../../test/support/property.ts";
-import { crc32c } from "./crc32c.ts";
+import { Crc32c, crc32c } from "./crc32c.ts";
 
 const latin1 = (text: string): Uint8Array => Buffer.from(text, "latin1");
 
@@ -41,6 +41,21 @@ describe("crc32c", () => {
     );
     assertWithSmallLimits(property, { numRuns: 300 });
   });
+});
+
+it("Crc32c matches the reference implementation for ranges of alternating arrays", () => {
+  const array = fc.uint8Array({ minLength: 120, maxLength: 120 }).map((bytes) => bytes.subarray(3));
+  const ranges = fc.array(fc.tuple(fc.nat(1), fc.nat(17), fc.nat(100)));
+  assertWithSmallLimits(
+    fc.property(fc.tuple(array, array), ranges, (arrays, ranges) => {
+      const crc = new Crc32c();
+      const parts = ranges.map(([index, start, length]) => {
+        crc.update(arrays[index]!, start, start + length);
+        return arrays[index]!.subarray(start, start + length);
+      });
+      assert.equal(crc.value, referenceCrc(Buffer.concat(parts)));
+    }),
+  );
 });
 
 it("the 16-byte fast path matches byte-by-byte computation", () => {

@@ -10,6 +10,8 @@ const POLYNOMIAL = 0x82f63b78;
  * @atLeast 16 One iteration reads 16 bytes.
  */
 const SLICE_16_MIN_BYTES = 512;
+/** The same for `Crc32c`. It keeps a revision key in a scratch array from replacing the view. */
+const MIN_VIEWED_BYTES = 32;
 
 /**
  * 16 consecutive tables of 256 words, so table t begins at offset 256 * t. The words are signed so
@@ -32,7 +34,7 @@ export function crc32c(
   let at = start;
   if (end - start >= SLICE_16_MIN_BYTES) {
     at = end - ((end - start) % 16);
-    crc = updateSlice16(new DataView(bytes.buffer, bytes.byteOffset + start, at - start), crc);
+    crc = updateSlice16(new DataView(bytes.buffer, bytes.byteOffset, end), start, at, crc);
   }
   for (const wordsEnd = end - 7; at < wordsEnd; at += 8) {
     crc ^= bytes[at]! | (bytes[at + 1]! << 8) | (bytes[at + 2]! << 16) | (bytes[at + 3]! << 24);
@@ -50,11 +52,39 @@ export function crc32c(
   return ~crc >>> 0;
 }
 
-/** Updates the CRC with the bytes of `view`, whose length must be a multiple of 16. */
-function updateSlice16(view: DataView, before: number): number {
-  const { byteLength } = view;
+/**
+ * A CRC-32C over many short ranges of the same few arrays, such as the records in a page. Keeping
+ * the DataView of the last array makes slicing-by-16 pay off for those too.
+ */
+export class Crc32c {
+  /** Signed, so that V8 does not box it. */
+  #state = ~0;
+  #bytes: Uint8Array | undefined;
+  #view: DataView | undefined;
+
+  get value(): number {
+    return ~this.#state >>> 0;
+  }
+
+  update(bytes: Uint8Array, start = 0, end: number = bytes.length): void {
+    let at = start;
+    let crc = this.#state;
+    if (end - start >= MIN_VIEWED_BYTES) {
+      if (bytes !== this.#bytes) {
+        this.#bytes = bytes;
+        this.#view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
+      }
+      at = end - ((end - start) % 16);
+      crc = updateSlice16(this.#view!, start, at, crc);
+    }
+    this.#state = ~crc32c(bytes, at, end, ~crc);
+  }
+}
+
+/** Updates the CRC with `view[start, end)`, whose length must be a multiple of 16. */
+function updateSlice16(view: DataView, start: number, end: number, before: number): number {
   let crc = before;
-  for (let at = 0; at < byteLength; at += 16) {
+  for (let at = start; at < end; at += 16) {
     // The argument `true` selects little-endian.
     crc =
       wordContribution(view.getInt32(at + 12, true), 0) ^

@@ -1,7 +1,7 @@
 // Computes Maintenance.Hash: a CRC-32C over every bucket name, key and value in order, skipping
 // keys that may differ between members with the same state.
 
-import { crc32c } from "../base/crc32c.ts";
+import { Crc32c } from "../base/crc32c.ts";
 import type { BulkSteps } from "../base/job.ts";
 import { latin1 } from "../base/latin1.ts";
 import type { BucketView, VisitEntry } from "./bolt/bucket.ts";
@@ -36,9 +36,9 @@ export const databaseHashJob: BulkJob<{ readonly meta: Meta }, number> = {
     yield* whenCached(source, () => {
       buckets = view.bucketNames().map((name) => [name, view.bucket(name)!]);
     });
-    let crc = 0;
-    for (const [name, bucket] of buckets) crc = yield* hashBucket(source, name, bucket, crc);
-    return crc;
+    const crc = new Crc32c();
+    for (const [name, bucket] of buckets) yield* hashBucket(source, name, bucket, crc);
+    return crc.value;
   },
 };
 
@@ -46,18 +46,17 @@ function* hashBucket(
   source: PageSource,
   name: string,
   bucket: BucketView,
-  previousCrc: number,
-): BulkSteps<number> {
-  const nameBytes = Buffer.from(name);
+  crc: Crc32c,
+): BulkSteps<void> {
   const memory = new ReusedMemory();
-  let crc = crc32c(nameBytes, 0, nameBytes.length, previousCrc);
+  crc.update(Buffer.from(name));
   /** The smallest key that has not been hashed. */
   let nextKey: Uint8Array | null = null;
   let stepBytes = 0;
   const visit: VisitEntry = (bytes, keyStart, keySize, valueSize) => {
     const keyEnd = keyStart + keySize;
     if (name !== Bucket.meta || !isSkippedMetaKey(latin1(bytes, keyStart, keyEnd))) {
-      crc = crc32c(bytes, keyStart, keyEnd + valueSize, crc);
+      crc.update(bytes, keyStart, keyEnd + valueSize);
     }
     // Save the position at every entry, because a cache miss on the next page aborts the scan. The
     // key's successor is the key with a zero byte appended.
@@ -72,5 +71,4 @@ function* hashBucket(
     });
     if (stepBytes > 0) yield stepBytes;
   }
-  return crc;
 }

@@ -17,7 +17,7 @@
 // current revision, returns that stored hash.
 
 import { assert } from "../../base/assert.ts";
-import { crc32c } from "../../base/crc32c.ts";
+import { Crc32c } from "../../base/crc32c.ts";
 import { type BulkSteps, STEP_US, type Steps } from "../../base/job.ts";
 import { latin1Bytes } from "../../base/latin1.ts";
 import { View } from "../../storage/bolt/db.ts";
@@ -57,12 +57,13 @@ class KeyValueHasher {
   readonly #revision: number;
   readonly #isKeepSetEmpty: boolean;
   readonly #key = new Uint8Array(TOMBSTONE_KEY_BYTES);
-  #crc: number = crc32c(BUCKET_NAME);
+  readonly #crc = new Crc32c();
 
   constructor(compactRevision: number, revision: number, isKeepSetEmpty: boolean) {
     this.#compactRevision = compactRevision;
     this.#revision = revision;
     this.#isKeepSetEmpty = isKeepSetEmpty;
+    this.#crc.update(BUCKET_NAME);
   }
 
   /** Reports whether `add` uses its `isKept` argument for records with this main revision. */
@@ -83,12 +84,13 @@ class KeyValueHasher {
     if (this.usesKeepSet(main) && !isKept) return;
     if (tombstone && main === this.#compactRevision) return;
     const length = writeRevision(this.#key, 0, main, sub, tombstone);
-    this.#crc = crc32c(bytes, start, end, crc32c(this.#key, 0, length, this.#crc));
+    this.#crc.update(this.#key, 0, length);
+    this.#crc.update(bytes, start, end);
   }
 
   result(): KeyValueHash {
     return {
-      hash: this.#crc >>> 0,
+      hash: this.#crc.value,
       compactRevision: this.#compactRevision,
       revision: this.#revision,
     };
