@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
+import { isFeatureRow } from "./feature-table.ts";
 import {
   generateFiles,
   isBehind,
@@ -84,9 +85,16 @@ test("the table omits a secondary metric unless it is behind etcd", () => {
 });
 
 test("RESULTS.md shows every row in which Quorate is behind etcd", () => {
-  const behind = readResults().rows.filter(isBehind);
+  const { rows } = readResults();
+  const behind = rows.filter((row) => isBehind(row) && !isFeatureRow(row));
   const [, details] = generateFiles().get("RESULTS.md")!.split("<!-- BEGIN real-loads");
   assert.equal(details!.match(/\(behind\)/g)!.length, behind.length);
+  // The feature table has all of its rows, and marks a missed target in bold instead.
+  const features = rows.filter(isFeatureRow);
+  const [table] = /<!-- BEGIN features.*?<!-- END/s.exec(details!)!;
+  for (const { workload } of features) assert.ok(table.includes(`| ${workload} |`), workload);
+  const missed = features.filter((row) => row.missesTarget && row.baseline !== 0);
+  assert.equal(table.match(/\*\*.+?\*\*/g)?.length ?? 0, missed.length);
 });
 
 test("the table names each server that did not sustain the offered rate", () => {
