@@ -49,7 +49,7 @@ const NIGHTLY_JOBS: readonly Job[] = [
   {
     name: "parity",
     // Release binaries cannot overwrite lent bytes. The other parity jobs test those binaries.
-    command: `env -u QUORATE_PROGRAMS QUORATE_TEST_OVERWRITE=1 ${WITH_EMBEDDED_NODE} ${E2E} parity --seeds 3`,
+    command: `QUORATE_PROGRAMS="$PWD/bin" QUORATE_TEST_OVERWRITE=1 ${WITH_EMBEDDED_NODE} ${E2E} parity --seeds 3`,
     needs: FAULT_TOOLS,
   },
   {
