@@ -28,6 +28,9 @@ export interface ServerFeature extends CommonFeature {
   readonly run: (endpoint: Endpoint, context: Context) => Promise<unknown>;
 }
 
+/** The fields that all writes through gRPC share. */
+export const WRITE = { via: "gRPC", hasBackgroundWork: true } as const;
+
 /** The cost is that of the process that `command` runs, less its startup. */
 export interface ToolFeature extends CommonFeature {
   readonly via: "etcdctl" | "etcdutl" | "client library";

@@ -10,7 +10,13 @@ import {
   type RequestOpInit,
 } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
-import type { Context, Dataset, ServerFeature, ToolFeature } from "./feature.ts";
+import {
+  type Context,
+  type Dataset,
+  type ServerFeature,
+  type ToolFeature,
+  WRITE,
+} from "./feature.ts";
 import {
   ALL,
   compactAll,
@@ -23,8 +29,6 @@ import {
   valueFor,
   watchEvents,
 } from "./requests.ts";
-
-const WRITE = { via: "gRPC", hasBackgroundWork: true } as const;
 
 const PUTS: ServerFeature = {
   ...WRITE,

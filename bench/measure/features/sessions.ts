@@ -8,10 +8,8 @@ import { PermissionType } from "../../../src/wire/generated/messages/auth.ts";
 import * as election from "../../../src/wire/generated/messages/v3election.ts";
 import * as lock from "../../../src/wire/generated/messages/v3lock.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
-import type { Dataset, ServerFeature } from "./feature.ts";
+import { type Dataset, type ServerFeature, WRITE } from "./feature.ts";
 import { each, keyFor, openWatchers, PREFIX, under, valueFor, watchEvents } from "./requests.ts";
-
-const WRITE = { via: "gRPC", hasBackgroundWork: true } as const;
 
 function leaseOf(n: number): bigint {
   return BigInt(n + 1);
