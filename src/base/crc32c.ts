@@ -10,7 +10,10 @@ const POLYNOMIAL = 0x82f63b78;
  * @atLeast 16 One iteration reads 16 bytes.
  */
 const SLICE_16_MIN_BYTES = 512;
-/** The same for `Crc32c`. It keeps a revision key in a scratch array from replacing the view. */
+/**
+ * The minimum input length for slicing-by-16 in `Crc32c`. It exceeds the length of a revision key,
+ * which comes from another array and would otherwise evict the cached DataView for every record.
+ */
 const MIN_VIEWED_BYTES = 32;
 
 /**
