@@ -2,11 +2,8 @@
 
 import { type RestoreTarget, selectTimeline } from "../../server/backup/archive-catalog.ts";
 import { recover } from "../../server/backup/restore.ts";
-import type { Mvcc } from "../../state/mvcc/mvcc.ts";
-import { openRange, RangeResult } from "../../state/range/range.ts";
-import { decodeKeyValue, type KeyValue } from "../../wire/generated/messages/kv.ts";
-import { encodeRangeRequest } from "../../wire/generated/messages/rpc-kv.ts";
-import { RangeView, viewRange } from "../../wire/kv-requests.ts";
+import { readKeys } from "../../state/range/read-keys.ts";
+import type { KeyValue } from "../../wire/generated/messages/kv.ts";
 import { type ArchiveOptions, withArchive } from "./open-archive.ts";
 
 export interface ArchivedRangeOptions extends Omit<ArchiveOptions, "onBadFile"> {
@@ -28,9 +25,6 @@ export interface ArchivedRange {
   readonly read: () => Iterable<KeyValue>;
 }
 
-/** The number of keys that are read into memory at a time. */
-const STEP_KEYS = 100;
-
 /**
  * Calls `use` with the range, which is readable until the promise that `use` returns has settled.
  * @throws Error that names the last recoverable point and, if there is one, the first unusable file
@@ -50,24 +44,7 @@ export function withArchivedRange<Result>(
       throw new Error(error.message + badFile);
     });
     const { revision, state } = replayer;
-    const read = () => readKeys(state.mvcc, encodeRangeRequest({ key, rangeEnd }));
+    const read = () => readKeys(state.mvcc, { key, rangeEnd });
     return use({ revision, read }).finally(() => replayer.close());
   });
-}
-
-function* readKeys(mvcc: Mvcc, request: Uint8Array): Generator<KeyValue> {
-  const [view, result] = [new RangeView(), new RangeResult()];
-  viewRange(request, 0, request.length, view);
-  const reader = openRange(mvcc, request, view, result);
-  let isDone = false;
-  try {
-    while (!isDone) {
-      isDone = reader.step(STEP_KEYS);
-      const kvs = result.kvs.views().map((bytes) => decodeKeyValue(new Uint8Array(bytes)));
-      result.kvs.clear();
-      yield* kvs;
-    }
-  } finally {
-    if (!isDone) reader.close();
-  }
 }

@@ -41,36 +41,58 @@ export function copyBackup(
     readonly onCopied?: (bytes: number, totalBytes: number) => void;
   },
 ): void {
-  const sizeBytes = source.sizeBytes();
-  const hasHash = sizeBytes % DATABASE_ALIGNMENT_BYTES === HASH_BYTES;
+  const { databaseBytes, hasHash } = layoutOf(source);
   if (!hasHash && !options.skipHashCheck) {
     throw new BackupError("snapshot missing hash but --skip-hash-check=false");
   }
-  const databaseBytes = hasHash ? sizeBytes - HASH_BYTES : sizeBytes;
   checkDiskSpace(disk, dirname(target), "the restored database", databaseBytes, /* reserved */ 0);
-  const digest = createHash("sha256");
   const file = disk.open(target, { mode: "create" });
+  let digest: Uint8Array;
   try {
-    const buffer = new Uint8Array(COPY_CHUNK_BYTES);
-    for (let at = 0; at < databaseBytes; ) {
-      const wanted = Math.min(COPY_CHUNK_BYTES, databaseBytes - at);
-      const chunk = buffer.subarray(0, source.read(buffer.subarray(0, wanted), at));
-      digest.update(chunk);
+    digest = hashDatabase(source, (chunk, at) => {
       file.writeBlocking(chunk, at);
-      at += chunk.length;
+      const copiedBytes = at + chunk.length;
       // Sync periodically. Otherwise the final sync would take a long time, while the progress
       // already shows 100%.
-      if (at % SYNC_EVERY_BYTES === 0) file.syncBlocking();
-      options.onCopied?.(at, databaseBytes);
-    }
+      if (copiedBytes % SYNC_EVERY_BYTES === 0) file.syncBlocking();
+      options.onCopied?.(copiedBytes, databaseBytes);
+    });
     file.syncBlocking();
   } finally {
     file.close();
   }
-  if (!hasHash || options.skipHashCheck) return;
+  if (hasHash && !options.skipHashCheck) compareHash(source, digest);
+}
+
+/** Checks a backup against its hash, unless it is a plain database file. @throws BackupError */
+export function checkBackupHash(file: File): void {
+  if (layoutOf(file).hasHash) compareHash(file, hashDatabase(file));
+}
+
+function layoutOf(file: File): { readonly databaseBytes: number; readonly hasHash: boolean } {
+  const sizeBytes = file.sizeBytes();
+  const hasHash = sizeBytes % DATABASE_ALIGNMENT_BYTES === HASH_BYTES;
+  return { databaseBytes: hasHash ? sizeBytes - HASH_BYTES : sizeBytes, hasHash };
+}
+
+/** Returns the SHA-256 of the database in a backup. A chunk is valid only during `onChunk`. */
+function hashDatabase(file: File, onChunk?: (chunk: Uint8Array, at: number) => void): Uint8Array {
+  const { databaseBytes } = layoutOf(file);
+  const digest = createHash("sha256");
+  const buffer = new Uint8Array(COPY_CHUNK_BYTES);
+  for (let at = 0; at < databaseBytes; ) {
+    const wanted = Math.min(COPY_CHUNK_BYTES, databaseBytes - at);
+    const chunk = buffer.subarray(0, file.read(buffer.subarray(0, wanted), at));
+    digest.update(chunk);
+    onChunk?.(chunk, at);
+    at += chunk.length;
+  }
+  return digest.digest();
+}
+
+function compareHash(file: File, actual: Uint8Array): void {
   const expected = new Uint8Array(HASH_BYTES);
-  source.read(expected, databaseBytes);
-  const actual = digest.digest();
+  file.read(expected, layoutOf(file).databaseBytes);
   if (Buffer.compare(expected, actual) === 0) return;
   throw new BackupError(`expected sha256 [${expected.join(" ")}], got [${actual.join(" ")}]`);
 }

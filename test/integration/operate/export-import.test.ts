@@ -1,7 +1,7 @@
 // Runs `etcdctl export` and `import` in-process against an embedded member with low request limits.
 
 import assert from "node:assert/strict";
-import { readdirSync, readFileSync, statSync } from "node:fs";
+import { readdirSync, readFileSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { bytes, text } from "../../../src/client/rpc/bytes.ts";
@@ -83,6 +83,27 @@ test("an export has the keys of one revision, and a failed one keeps the old fil
   assert.match(failed.err, /the export failed: .*compacted/);
   assert.equal(readFileSync(path, "utf8"), expected);
   assert.deepEqual(readdirSync(root), ["a.jsonl"]);
+});
+
+test("a snapshot gives the same export as the cluster, unless it is corrupted", async () => {
+  const revision = await put("/snap/0", "old");
+  await Promise.all(manyPairs.map((pair) => put(`/snap/${pair}`, pair)));
+  const path = join(temporaryDirectory("export"), "saved.db");
+  assert.equal((await etcdctl(`snapshot save ${path}`)).code, 0);
+  const offline = (flags: string[]) =>
+    runLive(["export", "/snap/", `--snapshot=${path}`, ...flags]);
+  for (const flags of [[], [`--rev=${revision}`]]) {
+    const { code, out } = await offline(flags);
+    assert.equal(code, 0);
+    assert.equal(out, (await etcdctl(["export /snap/", ...flags].join(" "))).out);
+  }
+  assert.match((await offline(["--rev=99999"])).err, /future revision/);
+
+  const saved = readFileSync(path);
+  writeFileSync(path, saved.toString("latin1").replaceAll("1299=299", "1299=298"), "latin1");
+  const { code, out, err } = await offline([]);
+  assert.deepEqual([code, out], [1, ""]);
+  assert.match(err, /failed to read a snapshot: expected sha256/);
 });
 
 test("an import renames, shows its plan, and asks only before it overwrites", async () => {

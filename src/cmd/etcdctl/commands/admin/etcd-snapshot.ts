@@ -1,6 +1,7 @@
-// Serves Admin.Usage and Admin.Changes for an etcd cluster, by running the server's code on a
-// snapshot. etcd streams a snapshot with constant memory, whereas a watch from an old revision
-// makes it load the whole history at once. etcd-member.ts says when a download is safe.
+// Reads keys, history and usage by running the server's code on a snapshot, which is either a file
+// that the user names or a download from an etcd cluster. etcd streams a snapshot with constant
+// memory, whereas a watch from an old revision makes it load the whole history at once.
+// etcd-member.ts says when a download is safe.
 
 import { randomUUID } from "node:crypto";
 import { tmpdir } from "node:os";
@@ -23,7 +24,8 @@ import { COLUMN_COUNT, Column } from "../../../../state/accounting/prefix-tree.t
 import { loadMvccFromFile } from "../../../../state/mvcc/content-summary.ts";
 import type { Mvcc } from "../../../../state/mvcc/mvcc.ts";
 import { endsWithLease } from "../../../../state/mvcc/space-usage.ts";
-import { openDatabase } from "../../../../storage/backup/backup.ts";
+import { countKeys, readChunks } from "../../../../state/range/read-keys.ts";
+import { checkBackupHash, openDatabase } from "../../../../storage/backup/backup.ts";
 import { ReusedMemory } from "../../../../storage/bolt/scan.ts";
 import { checkDiskSpace, WAL_RESERVE_BYTES } from "../../../../storage/disk-space.ts";
 import type { RecordVisitor } from "../../../../storage/overlay.ts";
@@ -34,6 +36,7 @@ import {
   decodeUsageResponse,
   encodeUsageResponse,
   newChangesRequest,
+  type RangeChecksumRequest,
   type UsageRequest,
   type UsageResponse,
 } from "../../../../wire/generated/messages/quorate.ts";
@@ -93,6 +96,7 @@ export class EtcdSnapshot {
     let file: File | undefined;
     try {
       file = new NodeDisk().open(path, { mode: "read" });
+      checkBackupHash(file);
       return new EtcdSnapshot(file);
     } catch (error) {
       file?.close();
@@ -186,11 +190,30 @@ export class EtcdSnapshot {
     return { revision, events: events.reverse(), compactRevision };
   }
 
-  /** @throws RpcError if the revision is not in the snapshot */
-  changes(request: Partial<ChangesRequest>): ChangesResponse {
-    const revision = request.revision || this.#mvcc.currentRevision;
+  /**
+   * Returns the keys of a range at its revision, which is 0 for the newest one.
+   * @throws RpcError if the revision is not in the snapshot
+   */
+  range(request: RangeChecksumRequest): {
+    revision: number;
+    count: number;
+    chunks: Iterable<{ kvs: KeyValue[] }>;
+  } {
+    const revision = this.#readableRevision(request.revision);
+    const range = { ...request, revision };
+    return { revision, count: countKeys(this.#mvcc, range), chunks: readChunks(this.#mvcc, range) };
+  }
+
+  #readableRevision(requested: number | undefined): number {
+    const revision = requested || this.#mvcc.currentRevision;
     const error = this.#mvcc.revisionError(revision);
     if (error !== null) throw error;
+    return revision;
+  }
+
+  /** @throws RpcError if the revision is not in the snapshot */
+  changes(request: Partial<ChangesRequest>): ChangesResponse {
+    const revision = this.#readableRevision(request.revision);
     const list = Job.runSync(
       findChanges(this.#mvcc, { ...newChangesRequest(), ...request, revision }),
     );

@@ -6,6 +6,8 @@ import type { CommandBody } from "../../../../cli/command.ts";
 import { quote } from "../../../../cli/go-text.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
 import { CheckedKv, malformedResponse } from "../../../../client/rpc/response-checks.ts";
+import type { KeyValue } from "../../../../wire/generated/messages/kv.ts";
+import type { RangeChecksumRequest } from "../../../../wire/generated/messages/quorate.ts";
 import type { OutputChunk } from "../../../common/console.ts";
 import { toWrites } from "../../../common/console.ts";
 import { badArguments, Exit, ExitCode } from "../../../common/exit.ts";
@@ -18,8 +20,6 @@ import { endLine, headerLine, keyLines } from "./export-format.ts";
 
 interface ExportRequest {
   readonly prefix: Uint8Array;
-  /** 0 for the current revision. */
-  readonly revision: number;
   readonly write: (output: OutputChunk) => Promise<void>;
   readonly onProgress: (keyCount: number, total: number) => void;
 }
@@ -30,21 +30,41 @@ interface ExportSummary {
   readonly leasedKeys: number;
 }
 
-async function exportKeys(session: CtlSession, request: ExportRequest): Promise<ExportSummary> {
-  const { prefix, write } = request;
+/** The keys of a range at one revision, in ascending order. */
+interface KeySource {
+  readonly revision: number;
+  readonly count: number;
+  readonly chunks: AsyncIterable<KeyChunk> | Iterable<KeyChunk>;
+}
+
+interface KeyChunk {
+  readonly kvs: readonly KeyValue[];
+}
+
+async function readCluster(session: CtlSession, range: RangeChecksumRequest): Promise<KeySource> {
   // Without the failure log, because etcd before 3.7 is expected to reject the streamed read.
   const config = { ...(await session.config()), onFailure() {} };
   const kv = new CheckedKv(await session.openClient(config, /* loggerName */ ""));
-  const range = { ...prefixRange(prefix), revision: request.revision };
   const { header, count } = await kv.range(
     { ...range, countOnly: true },
     session.longRunningOptions,
   );
-  const revision = request.revision || header.revision;
+  const revision = range.revision || header.revision;
+  return { revision, count, chunks: readInChunks(session, kv, { ...range, revision }) };
+}
+
+async function readSnapshot(path: string, range: RangeChecksumRequest): Promise<KeySource> {
+  const { EtcdSnapshot } = await import("../admin/etcd-snapshot.ts");
+  return EtcdSnapshot.open(path).range(range);
+}
+
+async function exportKeys(source: KeySource, request: ExportRequest): Promise<ExportSummary> {
+  const { revision, count } = source;
+  const { prefix, write } = request;
   let keys = 0;
   let leasedKeys = 0;
   await write(headerLine({ prefix, revision }));
-  for await (const { kvs } of readInChunks(session, kv, { ...range, revision })) {
+  for await (const { kvs } of source.chunks) {
     await write(keyLines(kvs));
     keys += kvs.length;
     leasedKeys += kvs.filter(({ lease }) => lease !== 0n).length;
@@ -80,6 +100,7 @@ The summary goes to standard error if the keys go to standard output.`,
   etcdctl export /shop/ | etcdctl import - --endpoints=10.0.1.1:2379`,
   prepare(flags) {
     const revision = flags.unsigned("rev", 0n, "revision to export (default: the current one)");
+    const snapshot = flags.string("snapshot", "", "read this snapshot file instead of the cluster");
     return async (session, args) => {
       if (args.length < 1 || args.length > 2) {
         throw badArguments("export command needs a prefix, and optionally a file");
@@ -96,9 +117,12 @@ The summary goes to standard error if the keys go to standard output.`,
       const showsProgress = file !== undefined || !console.isOutputTerminal;
       let summary: ExportSummary;
       try {
-        summary = await exportKeys(session, {
+        const range = { ...prefixRange(prefix), revision: Number(revision.value) };
+        const source = await (snapshot.value === ""
+          ? readCluster(session, range)
+          : readSnapshot(snapshot.value, range));
+        summary = await exportKeys(source, {
           prefix,
-          revision: Number(revision.value),
           async write(output) {
             if (file === undefined) return console.outAsync([output]);
             for (const bytes of toWrites(output)) await file.write(bytes);
