@@ -46,7 +46,7 @@ import type { Method, UnaryCall } from "../wire/rpc.ts";
 import { Code, RpcError } from "../wire/status.ts";
 import type { ServiceContext } from "./common/context.ts";
 import { MAX_RESPONSE_MEMORY_BYTES } from "./common/response-memory.ts";
-import { unaryRpc } from "./common/send.ts";
+import { afterReadBarrier, unaryRpc } from "./common/send.ts";
 import { inGivenOrder, itemEncoder, sendList, whenPinnable } from "./kv/list-sender.ts";
 
 /**
@@ -78,9 +78,12 @@ export function adminMethods(member: AdminDeps): [string, Method][] {
       respond(writersResponse(member, limit)),
     ),
     unaryRpc(Paths.Admin.RevisionAt, (call, request, respond) => {
-      const response = revisionAt(member, request);
-      if (response instanceof RpcError) call.fail(response);
-      else respond(response);
+      // The current revision ends the last interval, so it must not lag either.
+      afterReadBarrier(member, call, () => {
+        const response = revisionAt(member, request);
+        if (response instanceof RpcError) call.fail(response);
+        else respond(response);
+      });
     }),
     unaryRpc(Paths.Admin.Forecast, (_call, _request, respond) => respond(forecast(member))),
     unaryRpc(Paths.Admin.Quotas, (call, _request, respond) => {

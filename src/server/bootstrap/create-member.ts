@@ -212,6 +212,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   });
   const usage: UsageMonitor = new UsageMonitor({
     ...core,
+    reads: replication.reads,
     status,
     watch,
     processStats: deps.processStats,

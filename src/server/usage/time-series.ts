@@ -57,7 +57,7 @@ const SERIES: readonly (readonly [name: SeriesName, unit: string, kind: SeriesKi
  */
 export interface Sample extends Readonly<Record<Exclude<SeriesName, Percentile>, number>> {
   readonly atMs: number;
-  /** True if the member is out of contact with the cluster. `revision` may then be outdated. */
+  /** True if the member is out of contact with the cluster. Its sizes may then be outdated. */
   readonly isStale?: boolean;
   /** Cumulative latencies in seconds. All histograms of one series have the same bounds. */
   readonly latencies: Readonly<Record<Percentile, readonly Histogram[]>>;

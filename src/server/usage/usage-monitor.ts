@@ -5,7 +5,7 @@
 import { STEP_US, type Steps } from "../../base/job.ts";
 import type { Histogram } from "../../base/metrics.ts";
 import type { Clock } from "../../io/io.ts";
-import { runJob, sleep, type Task, type TaskScope } from "../../io/task.ts";
+import { runJob, sleep, type Task, type TaskScope, waitFor } from "../../io/task.ts";
 import { COLUMN_COUNT, Column, MAX_PREFIX_NODES } from "../../state/accounting/prefix-tree.ts";
 import type { State } from "../../state/state.ts";
 import type { WatchableStore } from "../../state/watch/watchable-store.ts";
@@ -13,6 +13,7 @@ import type { Backend } from "../../storage/backend.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
 import type { TimeWindow } from "../../wire/generated/messages/quorate.ts";
 import type { MemberOptions } from "../options.ts";
+import type { ReadBarrier } from "../replication/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import { ClientActivity } from "./client-activity.ts";
 import { ClientTable } from "./client-table.ts";
@@ -21,6 +22,11 @@ import { TopKeysScan } from "./usage.ts";
 
 /** The interval between two samples of the time series. */
 const SAMPLE_INTERVAL_MS = 10_000;
+/**
+ * How long a sample waits for the cluster to confirm that this member is current. It bounds the
+ * error of the sample's time, and is below the clock skew that a revert accepts.
+ */
+const MAX_CONFIRMATION_MS = 500;
 /** How often to check which prefixes have gained keys. */
 const GROWTH_CHECK_INTERVAL_MS = 60_000;
 /**
@@ -61,6 +67,7 @@ interface UsageMonitorDeps {
   readonly backend: Pick<Backend, "sizeBytes" | "sizeInUseBytes">;
   readonly wal: Pick<Wal, "metrics">;
   readonly watch: Pick<WatchableStore, "eventsSent">;
+  readonly reads: Pick<ReadBarrier, "readyOrWait">;
   readonly status: { readonly hasActiveLeader: boolean; readonly isJoining: boolean };
   /** If undefined, the resource usage of the process is unknown. */
   readonly processStats: (() => ProcessSample) | undefined;
@@ -78,6 +85,7 @@ export class UsageMonitor {
   readonly #growthMinutes = new Uint16Array(MAX_PREFIX_NODES);
   /** The part of each node's `Column.LockCreates` that is no longer recent. */
   readonly #oldLockAttempts = new Float64Array(MAX_PREFIX_NODES);
+  #isConfirming = false;
   #lastGrowthCheckMs = Number.NEGATIVE_INFINITY;
   #cachedScan: { readonly result: TopKeysScan; readonly atMs: number } | undefined;
   #scanWaiters: ((scan: TopKeysScan) => void)[] = [];
@@ -169,13 +177,36 @@ export class UsageMonitor {
   *#samplePeriodically(): Task {
     const { clock, processStats, onSample } = this.#deps;
     for (;;) {
-      this.#sample(processStats?.());
+      const isCurrent = yield* this.#confirmCurrent();
+      this.#sample(processStats?.(), isCurrent);
       onSample();
       yield* sleep(clock, SAMPLE_INTERVAL_MS);
     }
   }
 
-  #sample(stats: ProcessSample | undefined): void {
+  /**
+   * Reports whether this member has applied everything that the cluster has committed. A member
+   * can lag although it hears from the leader, and its revision would then date writes too late.
+   */
+  #confirmCurrent(): Task<boolean> {
+    const { clock, reads, status } = this.#deps;
+    return waitFor((resume) => {
+      // A read cannot be canceled, so a member that stays behind must not queue one per sample.
+      if (!status.hasActiveLeader || this.#isConfirming) return resume(false);
+      const deadlineMs = clock.monotonicMs() + MAX_CONFIRMATION_MS;
+      const timer = clock.after(MAX_CONFIRMATION_MS, () => resume(false));
+      const finish = (isConfirmed: boolean): void => {
+        this.#isConfirming = false;
+        timer.cancel();
+        resume(isConfirmed && clock.monotonicMs() <= deadlineMs);
+      };
+      this.#isConfirming = true;
+      if (reads.readyOrWait({ ready: () => finish(true), fail: () => finish(false) })) finish(true);
+      return () => timer.cancel();
+    });
+  }
+
+  #sample(stats: ProcessSample | undefined, isCurrent: boolean): void {
     const { status, state, watch, metrics, wal } = this.#deps;
     const { puts, ranges } = state.mvcc.metrics;
     const { atMs, fileBytes, inUseBytes, liveBytes, historyBytes, revision } = this.currentSizes();
@@ -187,13 +218,12 @@ export class UsageMonitor {
     );
     this.timeSeries.record({
       atMs,
-      // A member that is out of contact with the cluster may have an old revision.
       isStale: !status.hasActiveLeader || status.isJoining,
       puts: puts.value,
       reads: ranges.value,
       watch_events: watch.eventsSent,
       rejected: this.clients.rejectedWrites,
-      revision,
+      revision: isCurrent ? revision : -1,
       connections,
       db_size_bytes: fileBytes,
       db_in_use_bytes: inUseBytes,

@@ -126,7 +126,8 @@ export class Admin {
    * Returns the revision that was current at a point in time. Revisions have no timestamps, so the
    * member uses the samples of its time series: one every 10 seconds for the last hour, and one
    * every 5 minutes for the last day. Fails with OutOfRange if the time is in the future, and with
-   * NotFound if it precedes the first sample. Samples do not survive a restart.
+   * NotFound if it precedes the first sample. A member takes no sample while it lags, and
+   * samples do not survive a restart. The call needs a quorum.
    */
   revisionAt(request: RevisionAtRequestInit, options?: CallOptions): Promise<RevisionAtResponse> {
     const method = unaryMethod("/quoratepb.Admin/RevisionAt", "read", RevisionAtRequest_DESCRIPTOR, RevisionAtResponse_DESCRIPTOR);
