@@ -4,6 +4,7 @@ import { FakeStream } from "../../test/support/fake-call.ts";
 import { ManualClock } from "../../test/support/manual-clock.ts";
 import { silentLogger } from "../base/log.ts";
 import { SharedBudget } from "../io/shared-budget.ts";
+import { DISPUTED_ERROR } from "../server/replication/internal-error.ts";
 import { Errors } from "../wire/errors.ts";
 import { Paths } from "../wire/generated/services.ts";
 import type { RpcError } from "../wire/status.ts";
@@ -13,7 +14,7 @@ const ELECTION_MS = 1000;
 
 /** Records the maximum number of streams closed in one event-loop iteration. */
 class Harness extends ManualClock {
-  readonly status = { hasLeader: true };
+  readonly status = { hasLeader: true, isDisputed: false };
   readonly errors: RpcError[] = [];
   canceledCount = 0;
   maxPerIteration = 0;
@@ -69,4 +70,15 @@ test("streams that require a leader are closed in batches after a leaderless gra
     maxPerIteration > 0 && maxPerIteration < 5000,
     `${maxPerIteration} closed in one iteration`,
   );
+});
+
+test("open watches are closed while the member's data is disputed", () => {
+  const harness = new Harness();
+  harness.open(2, "false");
+  harness.advance(10 * ELECTION_MS);
+  assert.deepEqual(harness.errors, []);
+  harness.status.isDisputed = true;
+  harness.advance(3 * ELECTION_MS);
+  assert.deepEqual(harness.errors, [DISPUTED_ERROR, DISPUTED_ERROR]);
+  assert.equal(harness.canceledCount, 2);
 });

@@ -3,19 +3,14 @@
 // so that no request can crash the member.
 
 import { assert } from "../base/assert.ts";
-import type { Steps } from "../base/job.ts";
 import type { Logger } from "../base/log.ts";
 import { Counter, Family } from "../base/metrics.ts";
-import type { Clock, Timer } from "../io/io.ts";
 import { stallMeter } from "../io/stall-meter.ts";
 import type { Admission, CallDecision } from "../server/admission/admission.ts";
 import { errorForMethod } from "../server/admission/lock-errors.ts";
 import type { Permit } from "../server/admission/rate-limiter.ts";
 import { HeldRequest, type RequestBudget } from "../server/auth/held-request.ts";
-import type { MemberStatus } from "../server/member/status.ts";
-import type { MemberOptions } from "../server/options.ts";
 import type { ReadBarrier } from "../server/replication/reads.ts";
-import { Errors } from "../wire/errors.ts";
 import { type MethodPolicy, policyOf } from "../wire/method-policy.ts";
 import { ProtoError } from "../wire/protobuf/reader.ts";
 import type {
@@ -29,12 +24,10 @@ import type {
 import { RpcError } from "../wire/status.ts";
 import { failWith } from "./common/send.ts";
 import { ObservedUnaryCall } from "./observed-calls.ts";
+import { type Cancelable, StreamMonitor, type StreamMonitorDeps } from "./stream-monitor.ts";
 
-interface GuardDeps {
-  readonly clock: Clock;
+interface GuardDeps extends StreamMonitorDeps {
   readonly log: Logger;
-  readonly options: Pick<MemberOptions, "electionMs">;
-  readonly status: Pick<MemberStatus, "hasLeader">;
   readonly reads: Pick<ReadBarrier, "wait">;
   readonly admission: Pick<Admission, "checkCallerLimits" | "checkCall" | "recheckCall">;
   readonly budget: RequestBudget;
@@ -55,14 +48,14 @@ export class Guard {
     MAX_VERSION_LABELS,
   );
   readonly #deps: GuardDeps;
-  readonly #leaderMonitor: RequireLeaderMonitor;
+  readonly #streams: StreamMonitor;
   #lastType: "unary" | "stream" = "unary";
   #lastVersion: string | undefined;
   #lastCounter: Counter;
 
   constructor(deps: GuardDeps) {
     this.#deps = deps;
-    this.#leaderMonitor = new RequireLeaderMonitor(deps);
+    this.#streams = new StreamMonitor(deps);
     this.#lastCounter = this.clientRequests.with("unary", UNKNOWN_VERSION);
   }
 
@@ -91,7 +84,8 @@ export class Guard {
           kind: "bidi-stream",
           open: (call) => {
             const decision = this.#admit(policy, call, "stream");
-            if (decision === "admitted") return this.#isolateErrors(path, call, method.open(call));
+            if (decision === "admitted")
+              return this.#isolateErrors(policy, call, method.open(call));
             assert(
               decision !== "needsReadBarrier",
               "a stream was denied before its first message",
@@ -143,7 +137,7 @@ export class Guard {
     try {
       const decision = this.#admit(policy, call, "stream");
       if (decision === "admitted")
-        return this.#closeIfLeaderless(call, handle(call, bytes, start, end));
+        return this.#streams.monitor(policy, call, handle(call, bytes, start, end));
       if (decision === "needsReadBarrier") {
         let stream: Cancelable | undefined;
         let isCanceled = false;
@@ -151,7 +145,7 @@ export class Guard {
           if (!isCanceled) stream = handle(...request);
         });
         this.#afterReadBarrier(policy, held);
-        return this.#closeIfLeaderless(call, {
+        return this.#streams.monitor(policy, call, {
           onCancel() {
             isCanceled = true;
             stream?.onCancel();
@@ -205,30 +199,10 @@ export class Guard {
     );
   }
 
-  /** Closes the stream if its client requires a leader and the member stays leaderless. */
-  #closeIfLeaderless(call: StreamCall, handler: Cancelable): Cancelable {
-    if (call.metadata("hasleader") !== "true") return handler;
-    const release = this.#leaderMonitor.add(call, handler);
-    return {
-      onCancel() {
-        release();
-        handler.onCancel();
-      },
-    };
-  }
-
-  #closeBidiIfLeaderless(call: StreamCall, handler: StreamHandler): StreamHandler {
-    if (call.metadata("hasleader") !== "true") return handler;
-    return {
-      ...this.#closeIfLeaderless(call, handler),
-      onMessage: (bytes, start, end) => handler.onMessage(bytes, start, end),
-      onEnd: () => handler.onEnd(),
-    };
-  }
-
   /** Wraps a stream so that an exception while handling a message fails only that stream. */
-  #isolateErrors(path: string, call: StreamCall, handler: StreamHandler): StreamHandler {
-    const monitored = this.#closeBidiIfLeaderless(call, handler);
+  #isolateErrors(policy: MethodPolicy, call: StreamCall, handler: StreamHandler): StreamHandler {
+    const { path } = policy;
+    const monitored = this.#streams.monitor(policy, call, handler);
     const abort = (error: unknown): void => {
       // The transport reports malformed messages itself.
       if (error instanceof ProtoError) throw error;
@@ -239,14 +213,14 @@ export class Guard {
       onMessage(bytes, start, end) {
         stallMeter.label(path, call.clientInfo);
         try {
-          monitored.onMessage(bytes, start, end);
+          handler.onMessage(bytes, start, end);
         } catch (error) {
           abort(error);
         }
       },
       onEnd() {
         try {
-          monitored.onEnd();
+          handler.onEnd();
         } catch (error) {
           abort(error);
         }
@@ -284,10 +258,6 @@ interface DeniedRequest<Call> {
   readonly handle: (call: Call, bytes: Uint8Array, start: number, end: number) => void;
 }
 
-interface Cancelable {
-  onCancel(): void;
-}
-
 type ServerStreamHandler = Extract<Method, { kind: "server-stream" }>["handle"];
 
 const NOOP_CANCELABLE: Cancelable = { onCancel() {} };
@@ -298,70 +268,4 @@ const NOOP_CANCELABLE: Cancelable = { onCancel() {} };
  */
 function releaseOnCompletion(call: UnaryCall, permit: Permit): UnaryCall {
   return new ObservedUnaryCall(call, () => permit.release());
-}
-
-/**
- * Streams that require a leader are closed after this number of consecutive checks that find no
- * leader. One check runs per election timeout.
- */
-const MAX_LEADERLESS_CHECKS = 3;
-/** The cost of checking one stream and closing it. */
-const STREAM_COST_US = 2.5;
-
-interface MonitoredStream {
-  readonly call: StreamCall;
-  readonly handler: Cancelable;
-}
-
-/**
- * Tracks streams whose client requires a leader (metadata `hasleader: true`). A watcher that
- * receives no events cannot distinguish an idle cluster from a partitioned member. These streams
- * are therefore closed after three election timeouts without a leader, so that the client fails
- * over.
- */
-class RequireLeaderMonitor {
-  readonly #deps: GuardDeps;
-  readonly #streams = new Set<MonitoredStream>();
-  #timer: Timer | undefined;
-  #leaderlessChecks = 0;
-
-  constructor(deps: GuardDeps) {
-    this.#deps = deps;
-  }
-
-  /** Monitors the stream until the returned function is called. */
-  add(call: StreamCall, handler: Cancelable): () => void {
-    const stream = { call, handler };
-    this.#streams.add(stream);
-    this.#schedule();
-    return () => void this.#streams.delete(stream);
-  }
-
-  #schedule(): void {
-    if (this.#timer !== undefined || this.#streams.size === 0) return;
-    const { clock, options } = this.#deps;
-    this.#timer = clock.after(options.electionMs, () => {
-      this.#leaderlessChecks = this.#deps.status.hasLeader ? 0 : this.#leaderlessChecks + 1;
-      const isLeaderLost = this.#leaderlessChecks >= MAX_LEADERLESS_CHECKS;
-      if (isLeaderLost) this.#leaderlessChecks = 0;
-      const purpose = { operation: "streams that require a leader", peer: null };
-      clock.jobs.clients.runSteps(this.#checkStreams(isLeaderLost), purpose, () => {
-        this.#timer = undefined;
-        this.#schedule();
-      });
-    });
-  }
-
-  *#checkStreams(isLeaderLost: boolean): Steps {
-    for (const stream of this.#streams) {
-      const { call, handler } = stream;
-      // Prune streams that ended normally. They get no `onCancel` call, but `isCanceled` is true.
-      if (isLeaderLost || call.isCanceled) this.#streams.delete(stream);
-      if (isLeaderLost && !call.isCanceled) {
-        handler.onCancel();
-        call.fail(Errors.NoLeader);
-      }
-      yield STREAM_COST_US;
-    }
-  }
 }

@@ -447,7 +447,7 @@ export const METHOD_DECLARATIONS: Readonly<Record<string, MethodDeclaration>> = 
 export interface MethodPolicy extends Required<Omit<MethodDeclaration, "routes">> {
   readonly path: string;
   readonly isKvWrite: boolean;
-  /** True if the response depends on the keys. Range is exempt, because its handler decides. */
+  /** True if the response depends on the keys. */
   readonly needsUndisputedKeys: boolean;
   readonly isHealthCheck: boolean;
   /** True for the Admin methods that count as reads in the client's statistics. */
@@ -480,8 +480,7 @@ export function policyOf(path: string): MethodPolicy {
     isServedByLearner,
     hasCallerLimits,
     isKvWrite: isIn(Paths.KV) && throttledAs !== "read",
-    needsUndisputedKeys:
-      path !== Paths.KV.Range && [Paths.KV, Paths.Watch, Paths.Lock, Paths.Election].some(isIn),
+    needsUndisputedKeys: [Paths.KV, Paths.Watch, Paths.Lock, Paths.Election].some(isIn),
     isHealthCheck: isIn(Paths.Health),
     isAdminRead: isIn(Paths.Admin) && throttledAs === "read",
     isAdminStatus: path === Paths.Admin.Status,

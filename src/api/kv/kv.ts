@@ -92,7 +92,8 @@ export class KvService {
   ): void => {
     const view = this.#range;
     viewRange(bytes, start, end, view);
-    const error = checkRangeView(view) ?? this.#checkConsistency(view.serializable);
+    const error =
+      checkRangeView(view) ?? (view.serializable ? null : this.#member.learnerRejection());
     if (error !== null) call.fail(error);
     else if (view.serializable || this.#member.reads.isReady) {
       // `isReady` is true on an up-to-date sole voter, which needs no ReadIndex round.
@@ -173,11 +174,6 @@ export class KvService {
       error === null ? metrics.rangeSeconds : metrics.rangeSecondsBySuccess.with("false");
     seconds.observe((clock.monotonicMs() - startMs) / 1000);
     result.clear();
-  }
-
-  #checkConsistency(isSerializable: boolean): RpcError | null {
-    if (isSerializable) return null;
-    return this.#member.learnerRejection() ?? this.#member.admission.checkDispute();
   }
 
   readonly #handleDeleteRange = (

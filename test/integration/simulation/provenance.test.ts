@@ -126,10 +126,8 @@ test("two members that disagree serve no keys, until the third one breaks the ti
   const put = new SimCall(() => {});
   cluster.api(1).call(Paths.KV.Put, encodePutRequest({ key: Buffer.from("a") }), put);
   assert.equal(put.error?.message, message);
-  // The runbook compares the data with serializable reads.
   const request = encodeRangeRequest({ key: Buffer.from("a"), serializable: true });
-  const { kvs } = cluster.api(2).invoke(Paths.KV.Range, request, decodeRangeResponse);
-  assert.equal(latin1(kvs[0]!.value), "2");
+  assert.match(cluster.api(2).invokeForError(Paths.KV.Range, request), /have different data/);
 
   cluster.kill(2);
   assert.ok(cluster.start(2).status.isDisputed);

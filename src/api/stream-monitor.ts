@@ -1,0 +1,106 @@
+// Closes the open streams that a member can no longer serve, so that their clients fail over.
+// Admission control sees only the start of a stream.
+//
+// - A watcher that receives no events cannot distinguish an idle cluster from a partitioned member.
+//   If its client requires a leader (metadata `hasleader: true`), the stream is therefore closed
+//   after three election timeouts without a leader.
+// - A stream that returns keys is closed while the member's data is disputed.
+
+import type { Steps } from "../base/job.ts";
+import type { Clock, Timer } from "../io/io.ts";
+import type { MemberStatus } from "../server/member/status.ts";
+import type { MemberOptions } from "../server/options.ts";
+import { DISPUTED_ERROR } from "../server/replication/internal-error.ts";
+import { Errors } from "../wire/errors.ts";
+import type { MethodPolicy } from "../wire/method-policy.ts";
+import type { StreamCall } from "../wire/rpc.ts";
+import type { RpcError } from "../wire/status.ts";
+
+/**
+ * Streams that require a leader are closed after this number of consecutive checks that find no
+ * leader. One check runs per election timeout.
+ */
+const MAX_LEADERLESS_CHECKS = 3;
+/** The cost of checking one stream and closing it. */
+const STREAM_COST_US = 2.5;
+
+export interface StreamMonitorDeps {
+  readonly clock: Clock;
+  readonly options: Pick<MemberOptions, "electionMs">;
+  readonly status: Pick<MemberStatus, "hasLeader" | "isDisputed">;
+}
+
+export interface Cancelable {
+  onCancel(): void;
+}
+
+interface MonitoredStream {
+  readonly call: StreamCall;
+  readonly handler: Cancelable;
+  readonly needsLeader: boolean;
+  readonly needsUndisputedKeys: boolean;
+}
+
+export class StreamMonitor {
+  readonly #deps: StreamMonitorDeps;
+  readonly #streams = new Set<MonitoredStream>();
+  #timer: Timer | undefined;
+  #leaderlessChecks = 0;
+
+  constructor(deps: StreamMonitorDeps) {
+    this.#deps = deps;
+  }
+
+  /** Monitors a stream until it ends. The caller must cancel it through the returned object. */
+  monitor(
+    { needsUndisputedKeys }: MethodPolicy,
+    call: StreamCall,
+    handler: Cancelable,
+  ): Cancelable {
+    const needsLeader = call.metadata("hasleader") === "true";
+    if (!needsLeader && !needsUndisputedKeys) return handler;
+    const stream = { call, handler, needsLeader, needsUndisputedKeys };
+    this.#streams.add(stream);
+    this.#schedule();
+    return {
+      onCancel: () => {
+        this.#streams.delete(stream);
+        handler.onCancel();
+      },
+    };
+  }
+
+  #schedule(): void {
+    if (this.#timer !== undefined || this.#streams.size === 0) return;
+    const { clock, options, status } = this.#deps;
+    this.#timer = clock.after(options.electionMs, () => {
+      this.#leaderlessChecks = status.hasLeader ? 0 : this.#leaderlessChecks + 1;
+      const isLeaderLost = this.#leaderlessChecks >= MAX_LEADERLESS_CHECKS;
+      if (isLeaderLost) this.#leaderlessChecks = 0;
+      const purpose = { operation: "check of open streams", peer: null };
+      clock.jobs.clients.runSteps(this.#checkStreams(isLeaderLost), purpose, () => {
+        this.#timer = undefined;
+        this.#schedule();
+      });
+    });
+  }
+
+  *#checkStreams(isLeaderLost: boolean): Steps {
+    for (const stream of this.#streams) {
+      const { call, handler } = stream;
+      const error = this.#errorFor(stream, isLeaderLost);
+      // Prune streams that ended normally. They get no `onCancel` call, but `isCanceled` is true.
+      if (error !== null || call.isCanceled) this.#streams.delete(stream);
+      if (error !== null && !call.isCanceled) {
+        handler.onCancel();
+        call.fail(error);
+      }
+      yield STREAM_COST_US;
+    }
+  }
+
+  #errorFor(stream: MonitoredStream, isLeaderLost: boolean): RpcError | null {
+    if (stream.needsUndisputedKeys && this.#deps.status.isDisputed) return DISPUTED_ERROR;
+    return stream.needsLeader && isLeaderLost ? Errors.NoLeader : null;
+  }
+}
