@@ -288,3 +288,17 @@ test("a promotion on a follower without a leader times out", () => {
   cluster.clock.advance(1);
   assert.equal(response.value, Errors.NoLeader.message);
 });
+
+test("a member that is removed and added again within a second gets a new ID", () => {
+  const cluster = threeMembers();
+  const { membership, proposed } = cluster;
+  const ids = [1, 2, 3].map(() => {
+    membership.add(["http://4:4"], /* isLearner */ true, () => {});
+    const added = proposed.shift()!;
+    cluster.apply(added);
+    membership.remove(added.nodeId, () => {});
+    cluster.apply(proposed.shift()!);
+    return added.nodeId;
+  });
+  assert.equal(new Set(ids).size, 3);
+});

@@ -97,9 +97,12 @@ export class Membership {
     done: (result: readonly MemberRecord[] | RpcError, added: MemberRecord) => void,
     call?: CancelableCall,
   ): void {
-    const { clock } = this.#deps;
+    const { clock, members } = this.#deps;
     const sorted = [...peerUrls].sort();
-    const id = memberIdOf(sorted, String(Math.floor(clock.wallMs() / 1000)));
+    let second = Math.floor(clock.wallMs() / 1000);
+    let id = memberIdOf(sorted, String(second));
+    // A removed ID can never return, and a member can be added and replaced within one second.
+    while (members.isRemoved(id)) id = memberIdOf(sorted, String(++second));
     const added: MemberRecord = { id, peerUrls: sorted, isLearner, name: "", clientUrls: [] };
     this.addMember(added, (result) => done(result, added), call);
   }

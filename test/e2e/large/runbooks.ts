@@ -189,7 +189,7 @@ export const RUNBOOK_STEPS: readonly Step[] = [
         done`,
       ),
       follow("corrupted-member"),
-      on("n1", "rm ./*.db ./*.txt"),
+      on("n1", "rm ./*.db ./*.jsonl"),
     ],
   },
   {
