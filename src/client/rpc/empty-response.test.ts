@@ -18,7 +18,6 @@ for (const line of [
   "member list",
   "endpoint status",
   "endpoint health",
-  "alarm list",
   "user list",
   "du",
   "top",
@@ -40,6 +39,7 @@ test("an empty health report is UNKNOWN", async () => {
 
 test("etcd's responses without a header are accepted", async () => {
   assert.equal((await run(["defrag"], empty)).code, 0);
+  assert.equal((await run(["alarm", "list"], empty)).code, 0);
   const proxied = encodeMessage(MemberListResponse_DESCRIPTOR, { members: [{ name: "proxy" }] });
   const { code, out } = await run(["member", "list"], { respond: () => proxied });
   assert.equal(code, 0);

@@ -4,8 +4,10 @@
 
 import { Code, RpcError } from "../../wire/status.ts";
 
-/** The only calls whose successful response is empty in etcd. */
+/** The only calls whose successful response can be empty in etcd. */
 const EMPTY_IN_ETCD: readonly string[] = [
+  // In etcd 3.4, if there is no alarm.
+  "/etcdserverpb.Maintenance/Alarm",
   "/etcdserverpb.Maintenance/Defragment",
   "/etcdserverpb.Maintenance/MoveLeader",
 ];
