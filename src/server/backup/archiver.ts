@@ -363,7 +363,7 @@ export class Archiver {
     const failing = unprotectedMs > MAX_RECOVERY_POINT_AGE_MS || this.#suspicion !== undefined;
     return {
       location: options.directory,
-      timeline: this.#deps.timeline.id ?? "",
+      timeline: this.#deps.timeline.announcedId ?? "",
       ageMs,
       // The segments before the newest full backup may have been pruned.
       revision: point === undefined ? 0 : Math.max(point.revision, latest!.revision),

@@ -58,6 +58,8 @@ export class MemberTimeline {
   readonly #deps: TimelineDeps;
   readonly #directory: FileIdentity | undefined;
   #id: string | undefined;
+  /** An ID that has been chosen, but is not recorded until the destination has responded. */
+  #chosen: string | undefined;
   /** An ID that has turned out to describe another history. It is never adopted again. */
   #abandoned: string | undefined;
   /** The highest number that this data directory has used for a directory of segments, if known. */
@@ -87,6 +89,11 @@ export class MemberTimeline {
     return this.#id;
   }
 
+  /** The ID for peers to adopt. They would create their own if it waited for the destination. */
+  get announcedId(): string | undefined {
+    return this.#id ?? this.#chosen;
+  }
+
   /** Reports whether a directory of segments with this number is from another data directory. */
   isForeignDirectory(number: number): boolean {
     return number > (this.#archiveNumber ?? Infinity);
@@ -108,7 +115,7 @@ export class MemberTimeline {
       { timeline: this.#id },
     );
     this.#abandoned = this.#id;
-    this.#id = this.#archiveNumber = undefined;
+    this.#id = this.#chosen = this.#archiveNumber = undefined;
   }
 
   /**
@@ -121,7 +128,8 @@ export class MemberTimeline {
     if (this.#isEstablished) return this.#id!;
     // Catching up requires a quorum, so afterward there are peers to ask for their timeline.
     if (this.#id === undefined) yield* source.awaitCaughtUp();
-    const id = this.#id ?? (yield* chooseTimeline(this.#deps, this.#abandoned));
+    const id = this.announcedId ?? (yield* chooseTimeline(this.#deps, this.#abandoned));
+    this.#chosen = id;
     if (this.#archiveNumber === undefined) {
       // The member may have archived this timeline before it lost its record of it.
       const archiveNumber = open === undefined ? 0 : yield* open(id);
@@ -156,12 +164,14 @@ function isSameFile(a: FileIdentity | undefined, b: FileIdentity | undefined): b
  */
 function* chooseTimeline(deps: TimelineDeps, abandoned: string | undefined): Task<string> {
   const startMs = deps.clock.monotonicMs();
+  // One lost response must not make this member the creator.
+  let isLowest = true;
   for (;;) {
     const waitedMs = deps.clock.monotonicMs() - startMs;
     const { timelines, isComplete } = yield* deps.peerStatus.fetchTimelines();
     const adopted = [...timelines.values()].find((id) => ID_PATTERN.test(id) && id !== abandoned);
     if (adopted !== undefined) return adopted;
-    const isLowest = [...timelines.keys()].every((peerId) => peerId > deps.memberId);
+    isLowest &&= [...timelines.keys()].every((peerId) => peerId > deps.memberId);
     const waitMs = isLowest ? UNRESPONSIVE_PEER_WAIT_MS : CREATOR_WAIT_MS;
     if ((isLowest && isComplete) || waitedMs >= waitMs) {
       return Buffer.from(deps.random.bytes(ID_BYTES)).toString("hex");

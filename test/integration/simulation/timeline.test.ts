@@ -41,3 +41,15 @@ test("members agree on a timeline while any one member is down, and it adopts th
     assertOneTimeline(cluster, `m${down} has started`);
   }
 });
+
+test("members agree on a timeline although the destination is slow or down at first", () => {
+  for (const status of ["hanging", "down"] as const) {
+    const cluster = new TestCluster({ size: MEMBERS.length, archive: true });
+    cluster.archive.bucket.status = status;
+    cluster.startAll();
+    cluster.world.runFor(30_000);
+    cluster.archive.bucket.status = "up";
+    cluster.world.runFor(60_000);
+    assertOneTimeline(cluster, `the bucket was ${status}`);
+  }
+});
