@@ -7,7 +7,7 @@
 //   npm run test:e2e -- portable        (as root on x86-64, with micromamba)
 
 import assert from "node:assert/strict";
-import { type ChildProcess, execFile, execFileSync, spawn } from "node:child_process";
+import { type ChildProcess, execFile, execFileSync, spawn, spawnSync } from "node:child_process";
 import { createSocket } from "node:dgram";
 import { once } from "node:events";
 import { cpSync, mkdirSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
@@ -69,7 +69,14 @@ class Root {
     }
     cpSync("/usr/bin/busybox", join(path, "bin/busybox"));
     cpSync(join(release, archive), join(path, "srv", archive));
-    execFileSync("chroot", [path, "/bin/busybox", "--install", "-s", "/bin"]);
+    const { status, stderr } = spawnSync("chroot", [
+      path,
+      "/bin/busybox",
+      "--install",
+      "-s",
+      "/bin",
+    ]);
+    assert.equal(status, 0, `BusyBox must be static; install busybox-static: ${stderr}`);
     const enter = `mount -t proc proc "$0/proc" && mount --rbind /dev "$0/dev" && exec chroot "$0" "$@"`;
     this.#prefix = ["--mount", "sh", "-c", enter, path, ...wrapper, "/bin/sh", "-c"];
   }
