@@ -7,7 +7,7 @@
 //   --scale N    multiplies the data and the watches; 0.01 is enough to debug a step; default: 1
 //
 // After each step, no member has crashed or lost a key, a lease or an acknowledged write, and no
-// watch has missed an event. A command or a runbook's code block without a step fails the test.
+// watch has missed an event. large/steps.test.ts requires a step for each command and runbook.
 
 import { copyFileSync, mkdirSync } from "node:fs";
 import { join } from "node:path";
@@ -18,7 +18,7 @@ import { largeFixture } from "../support/large-fixture.ts";
 import { LargeCluster } from "./large/cluster.ts";
 import { COMMAND_STEPS } from "./large/commands.ts";
 import { RUNBOOK_STEPS } from "./large/runbooks.ts";
-import { findUncovered, type Step } from "./large/step.ts";
+import type { Step } from "./large/step.ts";
 
 const STEPS = [...COMMAND_STEPS, ...RUNBOOK_STEPS];
 const LOG_DIRECTORY = join(ROOT, "reports", "large");
@@ -31,10 +31,6 @@ const { values: options, positionals: names } = parseArgs({
 const selected = names.length === 0 ? STEPS : names.map(findStep);
 if (options.list) console.log(selected.map(({ name }) => name).join("\n"));
 else await runSteps(selected, Number(options.scale));
-for (const uncovered of findUncovered(STEPS)) {
-  console.log(`FAILED: no step in test/e2e/large/ runs ${uncovered}`);
-  process.exitCode = 1;
-}
 
 function findStep(name: string): Step {
   const step = STEPS.find((one) => one.name === name);

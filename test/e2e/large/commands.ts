@@ -176,6 +176,20 @@ export const COMMAND_STEPS: readonly Step[] = [
     ],
   },
   {
+    name: "etcdctl-export",
+    actions: [
+      on(
+        "n1",
+        `etcdctl export /shop/ shop.jsonl
+        only n1 etcdctl snapshot save saved.db
+        etcdctl export /shop/ --snapshot saved.db | sed 1d | cmp - <(sed 1d shop.jsonl)
+        etcdctl del --prefix /shop/ ${LONG}
+        etcdctl import shop.jsonl | has Imported
+        rm shop.jsonl saved.db`,
+      ),
+    ],
+  },
+  {
     name: "etcdctl-member",
     actions: [
       on(
