@@ -50,8 +50,10 @@ test("an idle cluster does little more than send and answer heartbeats", () => {
   const cluster = settledCluster();
   const [leader, follower] = [record(cluster, 1n), record(cluster, 2n)];
   cluster.world.runFor(MINUTE_MS);
-  // Raft needs 600 ticks, and one message to or from each follower per tick.
-  assert.deepEqual([leader.messages, follower.messages], [1200, 600]);
+  // Raft needs 600 ticks, and one message to or from each follower per tick. Each member also
+  // confirms six samples of its revision, with one exchange between the leader and each follower
+  // that is involved.
+  assert.deepEqual([leader.messages, follower.messages], [1200 + 24, 600 + 12]);
   // Ten of each member's probes are large, to detect a wrong MTU.
   assert.deepEqual(leader.requests, { Probe: 50, Report: 12, Checksums: 2, version: 2 });
   assert.deepEqual(follower.requests, { Probe: 90, Report: 12, Checksums: 2 });
