@@ -39,9 +39,18 @@ export class Api {
 
   /** `budget` limits the memory that is held on behalf of clients. */
   constructor(member: Member, log: Logger, budget: RequestBudget) {
-    const { clock, options, status, reads, admission, diskHealth } = member;
+    const { clock, tasks, options, status, reads, admission, diskHealth } = member;
     this.health = new HealthChecks({ status, reads, diskHealth }, log);
-    this.guard = new Guard({ clock, log: member.log, options, status, reads, admission, budget });
+    this.guard = new Guard({
+      clock,
+      tasks,
+      log: member.log,
+      options,
+      status,
+      reads,
+      admission,
+      budget,
+    });
     this.methods = new KeyedMap(
       serviceMethods(member, budget).map(([path, method]) => {
         const counted = policyOf(path).isAdminRead ? countAsRead(member, method) : method;

@@ -4,6 +4,7 @@ import { FakeStream } from "../../test/support/fake-call.ts";
 import { ManualClock } from "../../test/support/manual-clock.ts";
 import { silentLogger } from "../base/log.ts";
 import { SharedBudget } from "../io/shared-budget.ts";
+import { TaskScope } from "../io/task.ts";
 import { DISPUTED_ERROR } from "../server/replication/internal-error.ts";
 import { Errors } from "../wire/errors.ts";
 import { Paths } from "../wire/generated/services.ts";
@@ -30,6 +31,7 @@ class Harness extends ManualClock {
     const onCancel = (): void => void this.canceledCount++;
     const guard = new Guard({
       clock: this,
+      tasks: new TaskScope(),
       log: silentLogger,
       options: { electionMs: ELECTION_MS },
       status: this.status,

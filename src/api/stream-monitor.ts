@@ -7,7 +7,8 @@
 // - A stream that returns keys is closed while the member's data is disputed.
 
 import type { Steps } from "../base/job.ts";
-import type { Clock, Timer } from "../io/io.ts";
+import type { Clock } from "../io/io.ts";
+import { runJob, sleep, type Task, type TaskScope } from "../io/task.ts";
 import type { MemberStatus } from "../server/member/status.ts";
 import type { MemberOptions } from "../server/options.ts";
 import { DISPUTED_ERROR } from "../server/replication/internal-error.ts";
@@ -26,6 +27,7 @@ const STREAM_COST_US = 2.5;
 
 export interface StreamMonitorDeps {
   readonly clock: Clock;
+  readonly tasks: TaskScope;
   readonly options: Pick<MemberOptions, "electionMs">;
   readonly status: Pick<MemberStatus, "hasLeader" | "isDisputed">;
 }
@@ -44,8 +46,7 @@ interface MonitoredStream {
 export class StreamMonitor {
   readonly #deps: StreamMonitorDeps;
   readonly #streams = new Set<MonitoredStream>();
-  #timer: Timer | undefined;
-  #leaderlessChecks = 0;
+  #isRunning = false;
 
   constructor(deps: StreamMonitorDeps) {
     this.#deps = deps;
@@ -61,7 +62,7 @@ export class StreamMonitor {
     if (!needsLeader && !needsUndisputedKeys) return handler;
     const stream = { call, handler, needsLeader, needsUndisputedKeys };
     this.#streams.add(stream);
-    this.#schedule();
+    if (!this.#isRunning) this.#deps.tasks.spawn("stream checks", this.#checkPeriodically());
     return {
       onCancel: () => {
         this.#streams.delete(stream);
@@ -70,19 +71,18 @@ export class StreamMonitor {
     };
   }
 
-  #schedule(): void {
-    if (this.#timer !== undefined || this.#streams.size === 0) return;
+  *#checkPeriodically(): Task {
     const { clock, options, status } = this.#deps;
-    this.#timer = clock.after(options.electionMs, () => {
-      this.#leaderlessChecks = status.hasLeader ? 0 : this.#leaderlessChecks + 1;
-      const isLeaderLost = this.#leaderlessChecks >= MAX_LEADERLESS_CHECKS;
-      if (isLeaderLost) this.#leaderlessChecks = 0;
-      const purpose = { operation: "check of open streams", peer: null };
-      clock.jobs.clients.runSteps(this.#checkStreams(isLeaderLost), purpose, () => {
-        this.#timer = undefined;
-        this.#schedule();
-      });
-    });
+    const purpose = { operation: "check of open streams", peer: null };
+    this.#isRunning = true;
+    for (let leaderlessChecks = 0; this.#streams.size > 0; ) {
+      yield* sleep(clock, options.electionMs);
+      leaderlessChecks = status.hasLeader ? 0 : leaderlessChecks + 1;
+      const isLeaderLost = leaderlessChecks >= MAX_LEADERLESS_CHECKS;
+      if (isLeaderLost) leaderlessChecks = 0;
+      yield* runJob(clock.jobs.clients, this.#checkStreams(isLeaderLost), purpose);
+    }
+    this.#isRunning = false;
   }
 
   *#checkStreams(isLeaderLost: boolean): Steps {
