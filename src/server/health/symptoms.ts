@@ -82,7 +82,7 @@ function findingsOf({ reachable, report, status }: Cluster["members"][number]): 
   const waits = [
     [applyMs, "is not keeping up with committed writes", "Its data is out of date by at least"],
     [commitMs, "is not committing writes", "It has been waiting for a commit or a leader for"],
-    [readMs, "cannot serve linearizable reads", "It has served none of them for"],
+    [readMs, "cannot serve linearizable reads", "It has served no linearizable read for"],
     [writeMs, "is failing its clients' writes", "All of its writes have failed or been slow for"],
     [pauseMs, "is pausing repeatedly", "It has been freezing for over a second at a time for"],
   ] as const;

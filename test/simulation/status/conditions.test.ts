@@ -44,7 +44,7 @@ const EXIT_CODES = ["HEALTHY", "DEGRADED", "CRITICAL", "UNKNOWN"];
 const BACKUP = { directory: "/backups", intervalMs: DAY_MS, keepCount: 7 };
 /** Measurements that depend on the timing of probes, which any change to the code can shift. */
 const SAMPLED_NUMBERS =
-  /(?<=response from m\d for |were delayed |by up to |m\d takes |for at least |by at least |none of them for )\d+/g;
+  /(?<=response from m\d for |were delayed |by up to |m\d takes |for at least |by at least |linearizable read for )\d+/g;
 const ONLY_M1 = ["--endpoints=http://m1:2379"];
 const EXPIRED = new PeerError(
   "tls",
