@@ -326,7 +326,8 @@ async function readChecksum(
 
 /**
  * Returns the closest samples before and after a time. All endpoints are queried, because a member
- * that was restarting or lagging at that time has a gap in its samples.
+ * may have been restarting or lagging at that time. A sample can be too low but never too high, so
+ * the highest revision counts on each side.
  *
  * A member whose clock is behind would return a later revision for a timestamp, so only members
  * whose clocks agree with this host's count. A duration is sent as an age, which needs no
@@ -363,12 +364,10 @@ async function findSamples(
   const gapMs = (sample: RevisionAtResponse): number => sample.unixMs - sample.sampleUnixMs;
   const [closest] = samples.sort((a, b) => b.revision - a.revision || gapMs(a) - gapMs(b));
   if (closest !== undefined) {
-    const next = samples.reduce((a, b) => (b.nextRevision < a.nextRevision ? b : a));
-    // Clocks differ a little, so one member's later sample can precede another's earlier one.
-    const nextRevision = Math.max(next.nextRevision, closest.revision);
+    const next = samples.reduce((a, b) => (b.nextRevision > a.nextRevision ? b : a));
     // For a duration, each member's times are on its own clock.
     const nextSampleUnixMs = closest.unixMs + (next.nextSampleUnixMs - next.unixMs);
-    return { ...closest, nextRevision, nextSampleUnixMs };
+    return { ...closest, nextRevision: next.nextRevision, nextSampleUnixMs };
   }
   throw new ClockSkewError(
     "the timestamp is ambiguous, because the members' clocks differ from this host's; " +

@@ -190,9 +190,9 @@ test("an ambiguous time stops the revert, which names the candidates", async (t)
   stopClock(t);
   const deletion = { revision: 14, deletes: 2, firstKey: bytes("/a") };
   const changes = [deletion, putAt(12, "/good\n"), putAt(10, "/old")];
-  // The first member was lagging, and took no samples around that time.
+  // The first member was lagging, and saw no write around that time.
   const samples = [
-    [3, 90],
+    [10, 10],
     [10, 20],
   ] as const;
   const { code, out, err } = await revertBetween(samples, { changes });
