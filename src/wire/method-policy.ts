@@ -32,7 +32,7 @@ interface MethodDeclaration {
   readonly throttledAs: "read" | "write" | "by-request" | "never";
   /** The paths under which the JSON gateway serves the method. */
   readonly routes: readonly string[];
-  /** Set this if the method only reads local state. Default: false. */
+  /** Set this if the method changes nothing and a learner can serve it. Default: false. */
   readonly isServedByLearner?: boolean;
   /**
    * Whether a unary call counts against --connection-limits and --user-limits. Exempt a method that

@@ -89,7 +89,7 @@ export class MemberTimeline {
     return this.#id;
   }
 
-  /** The ID for peers to adopt. They would create their own if it waited for the destination. */
+  /** The ID that peers adopt. It is reported before it is recorded, because their wait is short. */
   get announcedId(): string | undefined {
     return this.#id ?? this.#chosen;
   }
