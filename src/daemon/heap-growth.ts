@@ -1,5 +1,5 @@
 // Tunes V8's garbage collector for a server workload. docs/internals/decisions.md says what each of
-// the three adjustments saves.
+// these adjustments saves.
 //
 // 1. The heap may double between full collections, like Go's GOGC=100, and a small heap may grow by
 //    64 MiB unless the member is idle. By default V8 collects after a few megabytes, and counts
@@ -9,6 +9,7 @@
 //    happens, we request a minor collection for every 8 MiB of new buffers.
 // 3. Freed memory is returned to the kernel, because fragmentation would otherwise keep raising the
 //    RSS.
+// 4. Near the memory limit, garbage is collected early (soft-memory-limit.ts).
 //
 // Do not use `vm.measureMemory` to request a collection. If a context is created while a
 // measurement is pending, V8's next full collection may never end.
@@ -18,6 +19,7 @@ import { getHeapStatistics, setFlagsFromString } from "node:v8";
 import { bufferPool } from "../base/buffer-pool.ts";
 import { collectYoungGeneration } from "../io/garbage-collector.ts";
 import { discardPages, trimMemory } from "../io/libc.ts";
+import { SoftMemoryLimit } from "./soft-memory-limit.ts";
 import { processMemory, rssBytes, unaccountedMemoryBytes } from "./telemetry/process-info.ts";
 
 /**
@@ -129,7 +131,9 @@ export function startGcTuning(): void {
   updateGrowth();
   const readBufferBytes = (): number => getHeapStatistics().external_memory;
   const buffers = new BufferCollector(readBufferBytes, collectYoungGeneration);
+  const softLimit = new SoftMemoryLimit(processMemory);
   onCollections((hasFull) => {
+    softLimit.start();
     if (hasFull) buffers.start();
     if (performance.now() - updatedAtMs >= MIN_UPDATE_INTERVAL_MS) updateGrowth();
   });

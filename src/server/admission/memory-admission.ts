@@ -394,7 +394,12 @@ function utilizationOf(usage: Measurement): number {
 }
 
 function usableBytesOf(limitBytes: number): number {
-  return limitBytes - Math.min(RESERVED_BYTES, limitBytes / 4);
+  return limitBytes - reservedBytesOf(limitBytes);
+}
+
+/** Returns the part of a memory limit that is reserved for garbage. */
+export function reservedBytesOf(limitBytes: number): number {
+  return Math.min(RESERVED_BYTES, limitBytes / 4);
 }
 
 // Startup diagnostics. An OOM kill leaves no message, so memory usage is logged in advance.
