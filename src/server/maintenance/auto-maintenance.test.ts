@@ -427,6 +427,21 @@ test("a defragmentation that has no effect is retried with exponential backoff",
   assert.ok(length >= 5 && length <= 9, `${length}`);
 });
 
+test("a file that a flood has kept from shrinking does so soon after the flood", () => {
+  const cluster = start(1);
+  const { backend } = cluster.member(1);
+  const { defragment } = backend;
+  backend.defragment = (done) => done(null);
+  for (let round = 0; round < 100; round++) {
+    write(cluster, 0.2, 10, 20_000);
+    cluster.world.runFor(5000);
+  }
+  backend.defragment = defragment;
+  const { sizeBytes } = backend;
+  cluster.world.runFor(1.5 * MINUTE_MS);
+  assert.ok(backend.sizeBytes < sizeBytes, `${backend.sizeBytes} of ${sizeBytes} bytes`);
+});
+
 test("observe mode only logs, and off mode does nothing", () => {
   for (const [autoMaintenance, expected] of [
     ["observe", ["compact observed"]],

@@ -111,10 +111,12 @@ export const RULES: readonly Rule[] = [
     timing: ROUTINE,
     // A file cannot always shrink, for example while a snapshot pins its last pages.
     wasFutile: (_, after) => reasonToShrink(after) !== undefined,
-    // The WAL or the reserve may need the pages that have been freed meanwhile.
+    // The WAL or the reserve may need the pages that have been freed meanwhile. A shrink that writes
+    // have outrun can succeed once they end.
     endsBackoff: (before, now) =>
       now.inUseBytes < PROGRESS_RATIO * before.inUseBytes ||
-      refillsReserve(now, before.inUseBytes - now.inUseBytes),
+      refillsReserve(now, before.inUseBytes - now.inUseBytes) ||
+      hasBurstEnded(before, now),
   },
   {
     name: "repack",
@@ -163,6 +165,12 @@ function reasonToShrink(inputs: PolicyInputs): string | undefined {
 
 function refillsReserve({ isReserveShort }: PolicyInputs, freedBytes: number): boolean {
   return isReserveShort && freedBytes >= MIN_GAIN * MIN_RESERVE_BYTES;
+}
+
+/** Reports whether writes that could refill the file as fast as it shrank have slowed by half. */
+function hasBurstEnded(before: PolicyInputs, now: PolicyInputs): boolean {
+  const wasBurst = before.refillBytes >= MIN_GAIN * before.quotaBytes;
+  return wasBurst && now.refillBytes <= before.refillBytes / 2;
 }
 
 function reasonToRepack(inputs: PolicyInputs): string | undefined {
