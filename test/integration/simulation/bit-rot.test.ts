@@ -2,12 +2,12 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Mvcc } from "../../../src/state/mvcc/mvcc.ts";
 import { RecordChecker } from "../../../src/state/mvcc/record-checker.ts";
 import { Backend } from "../../../src/storage/backend.ts";
 import { READERS } from "../../simulation/bit-rot/readers.ts";
 import { NO_WRONG_BYTE, simulateBitRot } from "../../simulation/bit-rot/simulation.ts";
 import { replace } from "../../simulation/mutants/replace.ts";
+import { loadUnverified } from "../../simulation/mutants/unverified-load.ts";
 import { SEED } from "../../support/seed.ts";
 
 const RUNS_PER_READER = 2;
@@ -21,16 +21,7 @@ for (const [name, reader] of Object.entries(READERS)) {
 
 /** Each removes the check from one of the three ways to read records. */
 const MUTANTS: readonly (readonly [method: string, reader: string, inject: () => () => void])[] = [
-  [
-    "loadRecord",
-    "a small range",
-    () =>
-      replace(Mvcc.prototype, "loadRecord", () => {
-        return function (this: Mvcc, main, sub, _checksum, use) {
-          this.unverifiedRecords.findRecord(main, sub, use);
-        };
-      }),
-  ],
+  ["loadRecord", "a small range", loadUnverified],
   [
     "scanRecords",
     "a watch from history",

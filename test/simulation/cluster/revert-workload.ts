@@ -67,8 +67,8 @@ export class RevertWorkload {
 
 /**
  * The "historyRot" fault: overwrites a key, flips a bit in the old value on the victim, and reverts
- * the key through that member. No other client reads the key's history, because members serve old
- * revisions unverified between scrubs, which is a documented limitation.
+ * the key through that member. No other client reads the key's history, so the revert is the first
+ * to meet the corruption.
  */
 export function revertCorruptedHistory(
   cluster: SimCluster,

@@ -22,6 +22,7 @@ import { Store } from "../../../src/storage/store.ts";
 import type { FaultKind, PlanOverrides } from "../cluster/swarm.ts";
 import type { Mutant } from "./mutants.ts";
 import { combine, replace, replaceGetter } from "./replace.ts";
+import { loadUnverified } from "./unverified-load.ts";
 
 /** Returns a task that ends immediately. */
 function* returning<T>(value: T): Task<T> {
@@ -107,7 +108,13 @@ export const automationMutants: readonly Mutant[] = [
   {
     name: "reverts to unverified values",
     violates: /^a revert writes the original values/,
-    inject: () => replace(Revert.prototype, "verifyTarget", () => async () => {}),
+    overrides: onlyFault("historyRot"),
+    // The member's own check would reject the read before the revert's check is needed.
+    inject: () =>
+      combine(
+        loadUnverified(),
+        replace(Revert.prototype, "verifyTarget", () => async () => {}),
+      ),
   },
   {
     name: "counts a quarantined member as a copy in a removal",
