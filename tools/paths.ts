@@ -1,6 +1,6 @@
 // Locations that several tools share.
 
-import { lstatSync, mkdirSync } from "node:fs";
+import { lstatSync, mkdirSync, renameSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { fileURLToPath } from "node:url";
@@ -22,6 +22,21 @@ export function cacheDirectory(name: string): string {
   const trustedOwners = [0, process.geteuid!(), Number(process.env["SUDO_UID"])];
   if (trustedOwners.includes(lstatSync(path).uid)) return path;
   throw new Error(`${path} belongs to another user: remove it, or set TMPDIR`);
+}
+
+/**
+ * Moves a finished, non-empty folder to its place in a cache. If another process has built the same
+ * entry meanwhile, that copy stays, because it may be in use.
+ */
+export function moveIntoCache(partial: string, entry: string): void {
+  try {
+    renameSync(partial, entry);
+  } catch (error) {
+    // rename(2) allows either code.
+    const { code } = error as NodeJS.ErrnoException;
+    if (code !== "ENOTEMPTY" && code !== "EEXIST") throw error;
+    rmSync(partial, { recursive: true });
+  }
 }
 
 /** Returns the folder that caches the third-party binaries that we test against. */

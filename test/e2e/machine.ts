@@ -1,10 +1,10 @@
 // A clean Debian system with systemd, in a container. Needs root, debootstrap and systemd-nspawn.
 
 import { type ChildProcess, execFile, execFileSync, spawn, spawnSync } from "node:child_process";
-import { existsSync, mkdirSync, readFileSync, renameSync, writeFileSync } from "node:fs";
+import { existsSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { basename, join } from "node:path";
 import { promisify } from "node:util";
-import { cacheDirectory } from "../../tools/paths.ts";
+import { cacheDirectory, moveIntoCache } from "../../tools/paths.ts";
 import { atIntervals, until } from "../support/until.ts";
 
 /** Runs a program on the host, and returns its output. */
@@ -23,7 +23,7 @@ export function cachedDebianRoot(suite: string): string {
   // The machines have no network.
   const packages = "cd /srv && apt-get update && apt-get download etcd-server etcd-client";
   run("chroot", partial, "sh", "-c", packages);
-  renameSync(partial, folder);
+  moveIntoCache(partial, folder);
   return folder;
 }
 

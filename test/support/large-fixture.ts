@@ -7,21 +7,13 @@
 
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
-import {
-  existsSync,
-  mkdtempSync,
-  readdirSync,
-  readFileSync,
-  renameSync,
-  rmSync,
-  writeFileSync,
-} from "node:fs";
+import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { bytes } from "../../src/client/rpc/bytes.ts";
 import type { Client } from "../../src/client/rpc/client.ts";
 import { prefixEnd } from "../../src/client/rpc/key-range.ts";
 import { PermissionType } from "../../src/wire/generated/enums/auth.ts";
-import { cacheDirectory } from "../../tools/paths.ts";
+import { cacheDirectory, moveIntoCache } from "../../tools/paths.ts";
 import { MemberProcess, OUR_ETCD } from "./member-process.ts";
 import { freePorts } from "./ports.ts";
 
@@ -83,8 +75,7 @@ export async function largeFixture(scale = 1): Promise<LargeFixture> {
     try {
       const contents = await build(join(partial, "data"), scale);
       writeFileSync(join(partial, "contents.json"), JSON.stringify(contents));
-      // Another process may have built the same fixture meanwhile.
-      if (!existsSync(directory)) renameSync(partial, directory);
+      moveIntoCache(partial, directory);
     } finally {
       rmSync(partial, { recursive: true, force: true });
     }

@@ -12,7 +12,6 @@ import {
   existsSync,
   mkdirSync,
   readFileSync,
-  renameSync,
   rmSync,
   writeFileSync,
 } from "node:fs";
@@ -20,7 +19,7 @@ import { join } from "node:path";
 import { readRunbookFiles } from "../../src/io/runbooks.ts";
 import { type PackageInfo, readPackageInfo } from "../bundle/licenses.ts";
 import { ON_DEMAND_BUNDLES } from "../bundle.ts";
-import { cacheDirectory, ROOT } from "../paths.ts";
+import { cacheDirectory, moveIntoCache, ROOT } from "../paths.ts";
 import { run, runQuietly } from "../run.ts";
 import { type Architecture, BINARIES, sha256 } from "./common.ts";
 
@@ -82,7 +81,7 @@ function installRuntimes(arch: Architecture): string {
     }
     console.error(`quorate: downloading Node.js for ${cpu} …`);
     run("npm", ["ci", "--silent", "--os=linux", "--libc=glibc", `--cpu=${cpu}`], { cwd: partial });
-    renameSync(partial, cache);
+    moveIntoCache(partial, cache);
   }
   return join(cache, "node_modules");
 }
