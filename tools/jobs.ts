@@ -130,7 +130,11 @@ export class JobRunner {
     ]);
     publishTable(["Job", "Result", "Commit", "Wall time (s)", "CPU time (s)"], rows);
     console.log(`${this.#elapsed()} done`);
-    if (this.#results.some(({ outcome }) => outcome === "FAILED")) process.exitCode = 1;
+    if (this.hasFailed()) process.exitCode = 1;
+  }
+
+  hasFailed(): boolean {
+    return this.#results.some(({ outcome }) => outcome === "FAILED");
   }
 
   #elapsed(): string {

@@ -224,6 +224,8 @@ async function runJobs(): Promise<void> {
     await runner.run({ name: "build-artifacts", command: "npm run release" });
     process.env["QUORATE_RELEASE"] = "dist/release";
   }
+  // The jobs would test missing or outdated binaries, and `--resume` would adopt their results.
+  if (runner.hasFailed()) return runner.finish();
   const isNightly = jobs.every((job) => NIGHTLY_JOBS.includes(job));
   process.env["QUORATE_TEST_SEED"] ??= `${isNightly ? randomInt(1_000_000_000) : FIXED_SEED}`;
   console.log(`QUORATE_TEST_SEED=${process.env["QUORATE_TEST_SEED"]}`);
