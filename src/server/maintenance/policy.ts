@@ -111,8 +111,8 @@ export const RULES: readonly Rule[] = [
     timing: ROUTINE,
     // A file cannot always shrink, for example while a snapshot pins its last pages.
     wasFutile: (_, after) => reasonToShrink(after) !== undefined,
-    // The WAL or the reserve may need the pages that have been freed meanwhile. A shrink that writes
-    // have outrun can succeed once they end.
+    // The WAL or the reserve may need the pages that have been freed meanwhile. A shrink that
+    // writes have outrun can succeed once they end.
     endsBackoff: (before, now) =>
       now.inUseBytes < PROGRESS_RATIO * before.inUseBytes ||
       refillsReserve(now, before.inUseBytes - now.inUseBytes) ||
