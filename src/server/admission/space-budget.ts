@@ -33,6 +33,11 @@ import type { MemoryAdmission } from "./memory-admission.ts";
 
 /** `tryExtend` raises the budgets to this multiple of the current history. */
 const EXTENSION_FACTOR = 1.25;
+/**
+ * With a retention, the peers' reports decide when to compact. Their budgets change as the WAL
+ * grows, so the reports are renewed after this fraction of a segment has been written (16 MB).
+ */
+const REPORT_SEGMENT_RATIO = 1 / 4;
 /** How long a write may wait for space. etcdctl times out after five seconds. */
 export const MAX_SPACE_WAIT_MS = 3000;
 
@@ -69,6 +74,7 @@ const UNMEASURED: DiskBudgets = {
 export interface PeerSpace {
   readonly anyPeerCountsFile: boolean;
   bestQuorumValue(own: number, readValue: (report: MemberReport) => number): number;
+  refresh(): void;
 }
 
 interface SpaceBudgetDeps {
@@ -99,6 +105,8 @@ export class SpaceBudget {
   #isFileCounted = false;
   /** The disks of the best quorum, and `Backend.writtenBytes` when they were measured. */
   #quorum = { historyBytes: Infinity, headroomBytes: Infinity, measuredAtBytes: 0 };
+  /** `Backend.writtenBytes` when the peers were last asked for their reports. */
+  #refreshedAtBytes = 0;
   /** The history above which writes are delayed, as of the last `update`. */
   #delayAboveBytes = Infinity;
   #extension: { readonly compactRevision: number; readonly bytes: number } | undefined;
@@ -142,6 +150,16 @@ export class SpaceBudget {
       measuredAtBytes: backend.writtenBytes,
     };
     this.update();
+    this.#refreshReports();
+  }
+
+  #refreshReports(): void {
+    const { options, backend, peerStatus } = this.#deps;
+    if (options.autoCompaction === undefined) return;
+    const writtenBytes = backend.writtenBytes - this.#refreshedAtBytes;
+    if (writtenBytes < REPORT_SEGMENT_RATIO * this.#segmentBytes) return;
+    this.#refreshedAtBytes = backend.writtenBytes;
+    peerStatus.refresh();
   }
 
   /** Updates the budget behind `historyRatio`, which is too much work to do for each request. */

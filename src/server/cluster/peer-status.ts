@@ -71,6 +71,8 @@ export class PeerStatus {
   readonly #lastContacts = new KeyedMap<bigint, PeerContact>();
   /** By peer, the start of the connection for which `tick` has polled it. */
   readonly #polledConnections = new KeyedMap<bigint, number>();
+  /** The peers whose response to `refresh` is outstanding. */
+  readonly #refreshing = new KeyedSet<bigint>();
   /** The peers that had started before the latest periodic poll, and so had time to respond. */
   #overdue: ReadonlySet<bigint> = new KeyedSet();
 
@@ -95,6 +97,25 @@ export class PeerStatus {
 
   *#pollConnected(peer: MemberRecord): Task {
     yield* this.#query(peer, IN_BACKGROUND);
+  }
+
+  /** Requests new reports in the background, with at most one request in flight for each peer. */
+  refresh(): void {
+    const { network, tasks } = this.#deps;
+    for (const peer of this.#peers()) {
+      const canReport = network.activeSinceMs(peer.id) !== undefined && !this.runsEtcd(peer.id);
+      if (!canReport || this.#refreshing.has(peer.id)) continue;
+      this.#refreshing.add(peer.id);
+      tasks.spawn("peer status refresh", this.#refresh(peer));
+    }
+  }
+
+  *#refresh(peer: MemberRecord): Task {
+    try {
+      yield* this.#query(peer, { timeoutMs: PERIODIC_TIMEOUT_MS });
+    } finally {
+      this.#refreshing.delete(peer.id);
+    }
   }
 
   handleReport(call: IncomingCall<"Report">): void {

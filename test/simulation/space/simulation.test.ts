@@ -8,9 +8,10 @@ import { exemptionCounts, type SpacePlan, simulateSpace } from "./simulation.ts"
 const SEED_COUNT = Number(process.env["SPACE_SEEDS"] ?? scaled(2, 300));
 /**
  * On a full disk, these found a tombstone journal, two compactions and a WAL write that exited. In
- * the last two, a follower filled its disk or its memory while it caught up.
+ * the next two, a follower filled its disk or its memory while it caught up. In the last two, a
+ * retention filled all disks, because the peers' reports were outdated.
  */
-const KEPT_SEEDS = [2018, 142, 710202, 720182, 731148, 153612552];
+const KEPT_SEEDS = [2018, 142, 710202, 720182, 731148, 153612552, 63, 196];
 const PLAIN: SpacePlan = {
   size: 1,
   liveRatio: 0.1,

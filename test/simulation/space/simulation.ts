@@ -275,8 +275,10 @@ class SpaceSimulation {
     const disk = cluster.diskOf(plan.size);
     if (plan.disk === "low") disk.availableBytes = 3 * SEGMENT_BYTES;
     if (plan.disk !== "small") return;
-    // A member that was away must have space for all the history that its peers have kept.
-    for (const { machine } of plan.hasFaults ? cluster.nodes : cluster.nodes.slice(-1)) {
+    // The guide requires equal volumes if a member has to store the history that its peers keep,
+    // which is after an outage or with a retention.
+    const needsEqualVolumes = plan.hasFaults || plan.retention !== undefined;
+    for (const { machine } of needsEqualVolumes ? cluster.nodes : cluster.nodes.slice(-1)) {
       machine.disk.capacityBytes = MIN_VOLUME_BYTES + 5 * plan.liveRatio * QUOTA_BYTES;
     }
     cluster.onFatal = (at, error) => {
