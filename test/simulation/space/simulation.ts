@@ -378,6 +378,12 @@ class SpaceSimulation {
     this.#watcher?.sink.drain();
     cluster.world.runFor(15_000);
     for (const at of this.#exited.splice(0)) if (!cluster.node(at).isRunning) cluster.start(at);
+    this.#awaitCatchUp();
+  }
+
+  /** Waits until the members that were away have applied everything. */
+  #awaitCatchUp(): void {
+    const cluster = this.#cluster;
     if (cluster.awaitReady() && cluster.awaitApplied()) return;
     for (const { member, machine } of cluster.nodes) {
       const isExcused = excuse(
@@ -647,7 +653,7 @@ class SpaceSimulation {
     }
     // A member reports its last measurement to its peers every 10 s.
     cluster.world.runFor(25_000);
-    assert.ok(cluster.awaitReady() && cluster.awaitApplied());
+    this.#awaitCatchUp();
     cluster.onFatal = onFatal;
     this.#filled = [];
     this.#churn(0.3);
