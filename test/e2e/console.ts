@@ -33,6 +33,7 @@ import {
   isMillion,
   keyRoute,
   logIn,
+  MEMBER_DOWN_ERROR,
   navigate,
   openBrowser,
   openPage,
@@ -665,11 +666,7 @@ async function runScenarios(browser: Browser): Promise<void> {
       /status of (400|503)/,
     );
     // During a slow startup, the member responds with a 503 until it has joined the cluster.
-    await step(
-      "the page reconnects after a restart",
-      () => reconnect(browser),
-      /ERR_CONNECTION|status of 503/,
-    );
+    await step("the page reconnects after a restart", () => reconnect(browser), MEMBER_DOWN_ERROR);
     await step("a member that is out of space shows the fix", () => outOfSpace(browser));
     if (screenshotDir !== undefined) await screenshotAllPages(browser, m1.endpoint);
     stopWorkload.abort();

@@ -138,6 +138,10 @@ export async function navigate(page: Page, address: string): Promise<void> {
   await page.evaluate(`location.hash = ${JSON.stringify(`#/${address}`)}`);
 }
 
+/** How a request fails if its member stops or starts. Chromium's code depends on the timing. */
+export const MEMBER_DOWN_ERROR: RegExp =
+  /ERR_(CONNECTION|EMPTY_RESPONSE|SOCKET_NOT_CONNECTED)|status of 503/;
+
 /**
  * Runs a scenario, and fails on any browser error that does not match `expected`. The browser logs
  * every failed request, and a page polls until it is closed, so errors are checked only at the end.

@@ -13,6 +13,7 @@ import {
   checkAccessibility,
   folder,
   keyRoute,
+  MEMBER_DOWN_ERROR,
   mainText,
   navigate,
   openPage,
@@ -94,7 +95,7 @@ export const OUTAGE_SCENARIOS: readonly Scenario[] = [
   {
     name: "stopped members and corrupted backups are shown as such",
     run: stopMembers,
-    expected: /ERR_(CONNECTION|EMPTY_RESPONSE)|status of 503/,
+    expected: MEMBER_DOWN_ERROR,
   },
   {
     name: "the page works under a path prefix, and sees an outage behind the proxy",
