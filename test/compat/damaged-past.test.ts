@@ -53,8 +53,24 @@ const KEPT_SEEDS = [487177966, 487177974, 487177978, 556611431, 917715519];
 const DB = "snap/db";
 /** The most keys that one page holds. */
 const PAGE_KEYS = 12;
+/** The time in which the clock's revision overtakes a bump of a billion. */
+const CATCH_UP_MS = 6 * 3600_000;
 const root = temporaryDirectory("damaged-past");
 const clock = new NodeClock();
+
+/**
+ * A fixed bump after a recovery leads ahead of the clock, and a lost database takes the evidence
+ * with it. The restore runbook promises nothing until the clock has caught up.
+ */
+function clockAfter({ steps }: Past): NodeClock {
+  const sinceRecovery = steps.includes("recover") ? steps.slice(steps.indexOf("recover")) : [];
+  const bumpCount = sinceRecovery.filter((step) => step.includes("--bump-revision")).length;
+  return new (class extends NodeClock {
+    override wallMs(): number {
+      return super.wallMs() + bumpCount * CATCH_UP_MS;
+    }
+  })();
+}
 
 function fileOf(bytes: Uint8Array): File {
   const file = new MemoryDisk().open("/file", { mode: "create" });
@@ -204,7 +220,7 @@ async function trial(past: Past, random: SimRandom, trace: string[]): Promise<st
     snapshot: snapshot && fileOf(snapshot),
   };
   for (;;) {
-    const recovery = new Recovery({ disk, clock, random }, options);
+    const recovery = new Recovery({ disk, clock: clockAfter(past), random }, options);
     const plan = await toPromise(attempt(recovery.plan()));
     if (!(plan instanceof Error)) await toPromise(recovery.run());
     recovery.close();
