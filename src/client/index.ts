@@ -54,7 +54,8 @@ export {
   type QueueHead,
   throwIfUnleased,
 } from "./rpc/candidate.ts";
-export { dial, usesTls } from "./rpc/dial.ts";
+export { dial } from "./rpc/dial.ts";
+export { usesTls } from "./rpc/endpoint.ts";
 export { startEndpointSync } from "./rpc/endpoint-sync.ts";
 export { Auth } from "./rpc/generated/auth.ts";
 export { Cluster } from "./rpc/generated/cluster.ts";

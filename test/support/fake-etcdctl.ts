@@ -79,7 +79,8 @@ export async function run(words: readonly string[], setup: FakeSetup = {}): Prom
     },
     sleep: async (ms) => {
       sleptMs += ms;
-      // Yield, so that a polling loop does not starve other tasks.
+      // Yield, so that a polling loop does not starve other tasks. Any real I/O outlasts this,
+      // including `import()`, so a command must not import a module while it races a sleep.
       await new Promise(setImmediate);
     },
     interrupted: setup.interrupted ?? (() => new Promise(() => {})),

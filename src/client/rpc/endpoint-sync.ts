@@ -10,7 +10,7 @@ import type { Timer } from "../../io/io.ts";
 import type { ClientTls } from "../../net/grpc/client-tls.ts";
 import { RpcError } from "../../wire/status.ts";
 import type { CallEngine } from "./call-engine.ts";
-import { mayCarryCredentials } from "./dial.ts";
+import { mayCarryCredentials } from "./endpoint.ts";
 import { Cluster } from "./generated/cluster.ts";
 
 const MEMBER_LIST_TIMEOUT_MS = 5_000;

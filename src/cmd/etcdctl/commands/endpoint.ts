@@ -5,7 +5,7 @@ import { goJson } from "../../../base/go-strings.ts";
 import { humanSize } from "../../../base/human-size.ts";
 import type { CommandBody } from "../../../cli/command.ts";
 import { bytes } from "../../../client/rpc/bytes.ts";
-import { mayCarryCredentials } from "../../../client/rpc/dial.ts";
+import { mayCarryCredentials } from "../../../client/rpc/endpoint.ts";
 import { errorText } from "../../../client/rpc/error-text.ts";
 import { Cluster } from "../../../client/rpc/generated/cluster.ts";
 import { Maintenance } from "../../../client/rpc/generated/maintenance.ts";

@@ -11,6 +11,8 @@ import { redactFlagValue } from "../../../cli/redact.ts";
 import { encodeJson, lineLogger } from "../../../cli/zap.ts";
 import type { CallEngine, CallOptions, FailedAttempt } from "../../../client/rpc/call-engine.ts";
 import type { ClientOptions } from "../../../client/rpc/dial.ts";
+import { rejectEmptyResponse } from "../../../client/rpc/empty-response.ts";
+import { mayCarryCredentials } from "../../../client/rpc/endpoint.ts";
 import { failureLogger } from "../../../client/rpc/failure-logger.ts";
 import type { ClientTls } from "../../../net/grpc/client-tls.ts";
 import { discoverEndpoints } from "../../../net/srv-endpoints.ts";
@@ -134,7 +136,6 @@ export class CtlSession {
    */
   async openClient(config: ClientOptions, loggerName: string): Promise<CallEngine> {
     if (hasCredentials(config)) {
-      const { mayCarryCredentials } = await import("../../../client/rpc/dial.ts");
       const { endpoints, tls } = await this.config();
       const unsafe = config.endpoints.find((url) => !mayCarryCredentials(url, endpoints, tls));
       if (unsafe !== undefined) throw new PlaintextRefusal(unsafe);
@@ -157,7 +158,6 @@ export class CtlSession {
         const isAdminCall = failure.method.startsWith("/quoratepb.");
         if (!isAdminCall || failure.error.code !== Code.Unimplemented) logFailure(failure);
       };
-      const { rejectEmptyResponse } = await import("../../../client/rpc/empty-response.ts");
       const client = await this.deps.open({
         onFailure,
         checkResponse: rejectEmptyResponse,

@@ -5,7 +5,7 @@
 
 import type { X509Certificate } from "node:crypto";
 import type { TLSSocket } from "node:tls";
-import { parseEndpoint } from "../../../../client/rpc/dial.ts";
+import { parseEndpoint } from "../../../../client/rpc/endpoint.ts";
 import { connectSocket } from "../../../../net/connect.ts";
 import { peerChain } from "../../../../net/tls/chains.ts";
 import { readCertificates } from "../../../../net/tls/pem-files.ts";

@@ -2,11 +2,8 @@
 // the result (status-screen.ts).
 
 import type { CommandBody } from "../../../../cli/command.ts";
-import {
-  type ClientOptions,
-  mayCarryCredentials,
-  parseEndpoint,
-} from "../../../../client/rpc/dial.ts";
+import type { ClientOptions } from "../../../../client/rpc/dial.ts";
+import { mayCarryCredentials, parseEndpoint } from "../../../../client/rpc/endpoint.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
 import { malformedResponse } from "../../../../client/rpc/response-checks.ts";
 import { DnsError, TIMED_OUT } from "../../../../net/dns-query.ts";

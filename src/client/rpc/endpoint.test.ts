@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { parseEndpoint } from "./dial.ts";
+import { parseEndpoint } from "./endpoint.ts";
 
 const tcp = (host: string, port: number): object => ({ kind: "tcp", host, port });
 
