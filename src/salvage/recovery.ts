@@ -40,7 +40,12 @@ import { encodeConfState, idText, type MemberRecord, Members } from "../state/me
 import type { Backend } from "../storage/backend.ts";
 import { copyBackup } from "../storage/backup/backup.ts";
 import { startAtRevision } from "../storage/backup/restore.ts";
-import { addBump, bumpByClock, clockRevision } from "../storage/backup/revision-bump.ts";
+import {
+  addBump,
+  aheadOfClockWarning,
+  bumpByClock,
+  clockRevision,
+} from "../storage/backup/revision-bump.ts";
 import {
   type DataDirOptions,
   localRecordsOf,
@@ -232,6 +237,8 @@ export class Recovery {
     const revision = currentRevision(backend);
     const newRevision = isRepeat ? revision : this.#bump(findings, revision);
     if (newRevision > revision) startAtRevision(backend, silentLogger, newRevision);
+    const bumpWarning = aheadOfClockWarning(newRevision, this.#deps.clock.wallMs());
+    if (this.#options.bumpRevision && bumpWarning !== undefined) warnings.push(`${bumpWarning}.`);
     backend.setConfState(encodeConfState({ ...NO_CONF_STATE, voters: [self.id] }));
     backend.resetApplied(index, term);
     yield* commit(backend);

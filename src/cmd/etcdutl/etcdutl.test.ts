@@ -175,6 +175,20 @@ describe("etcdutl", () => {
     assert.ok(harness.out.endsWith(`, ${3 + bump}, ${3 + bump}\n`), harness.out);
   });
 
+  it("warns if a bump leads ahead of the clock, but not for a host whose clock is a little behind", async () => {
+    const harness = new Harness();
+    await harness.fill();
+    const restore = async (leadMs: number): Promise<string> => {
+      const bump = clockRevision(harness.clock.wallMs() + leadMs);
+      const flags = ["--skip-hash-check", "--mark-compacted", `--bump-revision=${bump}`];
+      const words = ["snapshot", "restore", "/d/member/snap/db", `--data-dir=/r${leadMs}`];
+      assert.equal(await harness.run(...words, ...flags), 0, harness.err);
+      return harness.err;
+    };
+    assert.doesNotMatch(await restore(30_000), /\twarn\t/);
+    assert.match(await restore(3_600_000), /\twarn\t.*ahead of the clock until 20\d\d-/);
+  });
+
   it("restores the same revisions regardless of the file name", async () => {
     const harness = new Harness();
     await harness.fill();

@@ -5,6 +5,7 @@ import { PeerError } from "../../../src/io/peer-error.ts";
 import { finish } from "../../../src/io/task.ts";
 import { findObstacle, probeMembers } from "../../../src/salvage/quorum-probe.ts";
 import type { Member } from "../../../src/server/member/member.ts";
+import { clockRevision } from "../../../src/storage/backup/revision-bump.ts";
 import { localRecordsOf } from "../../../src/storage/data-dir.ts";
 import { Records } from "../../../src/storage/local-record-table.ts";
 import { NO_SNAPSHOT } from "../../../src/storage/wal/read-log.ts";
@@ -91,6 +92,15 @@ for (const bumpRevision of [undefined, 2e9]) {
     assert.ok(seen < revision && revision < 1e14, `${revision} after ${seen}`);
   });
 }
+
+test("the plan warns if a bump leads ahead of the clock", async () => {
+  const cluster = TestCluster.started({ size: 3 });
+  for (const at of [1, 2, 3]) cluster.kill(at);
+  const bumpRevision = clockRevision(cluster.world.machine(1n).start().clock.wallMs() + 3_600_000);
+  assert.deepEqual((await runRecover(cluster, 2, { bumpRevision: 2e9 })).warnings, []);
+  const { warnings } = await runRecover(cluster, 3, { bumpRevision });
+  assert.match(warnings.join(), /ahead of the clock until/);
+});
 
 test("a voter keeps an acknowledged write that it does not know to be committed", async () => {
   const cluster = TestCluster.started({ size: 3 });
