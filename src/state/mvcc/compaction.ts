@@ -359,6 +359,7 @@ export class Compaction {
       currentRevision,
     );
     this.#mvcc.compactRevision = revision;
+    this.#mvcc.revisionEnds.compact(revision);
     records.put(Bucket.meta, MetaKey.scheduledCompactRev, revisionBytes(revision, 0));
     this.#estimateBacklog();
   }

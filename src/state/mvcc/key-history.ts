@@ -323,13 +323,24 @@ export class KeyHistory {
     return due;
   }
 
-  /** Finds the key's newest revision if it is a tombstone that a compaction at `atMain` drops. */
-  findObsoleteTombstone(slot: number, atMain: number): boolean {
+  /**
+   * Leaves the revision of the key's newest change, which may be a tombstone, in the `found*`
+   * fields. Returns the node of the next older revision, or 0.
+   */
+  readNewest(slot: number): number {
     const { doubles, words } = this.#rows[slot >>> BLOCK_BITS]!;
     const row = (slot & BLOCK_MASK) * ROW_DOUBLES;
     this.foundMainRevision = doubles[row + MAIN]!;
     this.foundSubRevision = words[2 * row + SUB]!;
-    return doubles[row + VERSION]! < 0 && this.foundMainRevision < atMain;
+    return words[2 * row + LIST]!;
+  }
+
+  /** Finds the key's newest revision if it is a tombstone that a compaction at `atMain` drops. */
+  findObsoleteTombstone(slot: number, atMain: number): boolean {
+    const { doubles } = this.#rows[slot >>> BLOCK_BITS]!;
+    const isDeleted = doubles[(slot & BLOCK_MASK) * ROW_DOUBLES + VERSION]! < 0;
+    this.readNewest(slot);
+    return isDeleted && this.foundMainRevision < atMain;
   }
 
   /**

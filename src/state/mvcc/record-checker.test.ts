@@ -38,36 +38,75 @@ test("a scan rejects every flipped bit of puts and tombstones, and reports it", 
   assert.equal(scan(s), 7);
 });
 
-test("a scan reports records that the disk has lost, before it passes a later one on", () => {
-  const lose = (main: number, sub: number): { s: AppliedState; reports: Error[] } => {
-    const reports: Error[] = [];
-    const s = new AppliedState({ onCorruption: (error) => reports.push(error) });
-    for (const key of ["a", "b", "c"]) s.put(key, "v");
-    const put = (key: string) => ({ requestPut: { key: bytes(key), value: bytes("v") } });
-    s.txn({ success: ["x", "y", "z"].map(put) });
-    s.put("d", "v");
-    s.store.deleteRecord(main, sub, /* tombstone */ false, /* checksum */ 0);
-    return { s, reports };
-  };
-  // Each case is the lost record's revision, and the number of records that precede it.
-  const cases = [
-    [2, 0, 0],
-    [3, 0, 1],
-    [5, 0, 3],
-    [5, 1, 4],
-    [6, 0, 6],
-  ] as const;
-  for (const [main, sub, earlierCount] of cases) {
-    const { s, reports } = lose(main, sub);
-    let visitCount = 0;
-    assert.throws(() => scan(s, 1, () => void visitCount++), CorruptionError);
-    assert.equal(visitCount, earlierCount);
-    assert.equal(reports.length, 1);
+const put = (key: string) => ({ requestPut: { key: bytes(key), value: bytes("v") } });
+
+function lose(s: AppliedState, main: number, sub: number, tombstone = false): void {
+  s.store.deleteRecord(main, sub, tombstone, /* checksum */ 0);
+}
+
+/** Writes revisions 2 to 7, which have 1, 1, 3, 1, 2 and 3 records. The last three are deletes. */
+function writeHistory(s: AppliedState): void {
+  for (const key of ["a", "b"]) s.put(key, "v");
+  s.txn({ success: ["x", "y", "z"].map(put) });
+  s.put("x", "v");
+  s.txn({ success: ["y", "a"].map(put) });
+  s.delete("x", "zz");
+}
+
+for (const isRestarted of [false, true]) {
+  const when = isRestarted ? "before" : "since";
+  test(`a scan reports any lost record that was written ${when} startup, and passes on no later one`, () => {
+    const records = [1, 1, 3, 1, 2, 3].flatMap((count, at) =>
+      Array.from({ length: count }, (_, sub) => [2 + at, sub] as const),
+    );
+    for (const [earlierCount, [main, sub]] of records.entries()) {
+      let reportCount = 0;
+      const options = { onCorruption: () => reportCount++ };
+      let s = new AppliedState(options);
+      writeHistory(s);
+      if (isRestarted) s = s.restarted(options);
+      assert.equal(scan(s), records.length);
+      lose(s, main, sub, /* tombstone */ main === 7);
+      let visitCount = 0;
+      assert.throws(() => scan(s, 1, () => void visitCount++), CorruptionError, `${main}.${sub}`);
+      assert.equal(visitCount, earlierCount);
+      assert.equal(reportCount, 1);
+      // A scan that begins after the gap does not need the record.
+      assert.equal(scan(s, main + 1), records.filter(([later]) => later > main).length);
+    }
+  });
+}
+
+test("a scan reports the lost end of a large transaction, even after a compaction", () => {
+  const written = new AppliedState();
+  for (let at = 0; at < 300; at++) written.put(`k${at}`, "v");
+  written.txn({ success: ["x", "y"].map(put) });
+  written.delete("k", "l");
+  written.compact(302);
+  written.finishCompaction();
+  for (const s of [written.restarted(), written]) {
+    assert.equal(scan(s, 303), 300);
+    lose(s, 303, 299, /* tombstone */ true);
+    assert.throws(() => scan(s, 303), CorruptionError);
   }
-  // The file may have had this gap before the migration, and etcd would serve it.
-  const reopened = lose(3, 0).s.restarted();
-  reopened.put("e", "v");
-  assert.equal(scan(reopened), 7);
+});
+
+test("gaps that a file has at startup are accepted, because etcd serves such a file", () => {
+  for (const [main, sub] of [
+    [3, 0],
+    [4, 0],
+    [4, 1],
+    [4, 2],
+  ] as const) {
+    const edited = new AppliedState();
+    writeHistory(edited);
+    lose(edited, main, sub);
+    const s = edited.restarted();
+    s.txn({ success: ["e", "f"].map(put) });
+    assert.equal(scan(s), 12);
+    lose(s, 8, 1);
+    assert.throws(() => scan(s), CorruptionError);
+  }
 });
 
 test("scanning a key's whole history takes linear time, between writes and compactions", () => {

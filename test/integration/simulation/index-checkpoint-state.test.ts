@@ -66,8 +66,13 @@ function contentOf({ state, store }: AppliedState): Record<string, unknown> {
   };
   visit(ROOT);
   const hash = Job.runSync(new KeyValueHashJob(mvcc, 0).run());
+  const { completeFrom } = mvcc.revisionEnds;
+  const lastSubs = Array.from({ length: mvcc.currentRevision - completeFrom + 1 }, (_, at) =>
+    mvcc.revisionEnds.lastSubOf(completeFrom + at),
+  );
   return {
     keys,
+    revisionEnds: [completeFrom, lastSubs],
     rows,
     deleted: [index.deletedKeyCount, spaceUsage.tombstones],
     records: store.recordCount,
