@@ -10,6 +10,7 @@ import { join } from "node:path";
 import { json } from "node:stream/consumers";
 import { type TestContext, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
+import { inspect } from "node:util";
 import { bytes, text } from "../../../src/client/rpc/bytes.ts";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { dial } from "../../../src/client/rpc/dial.ts";
@@ -33,6 +34,7 @@ const SEEDS = Number(process.env["SIM_SEEDS"] ?? scaled(2, 50));
 const FIRST_SEED = Number(process.env["SIM_FROM"] ?? (IS_FULL ? SEED : 1));
 const PASSWORD = "secret";
 const WRITERS = 3;
+const REPORTED_EVENTS = 60;
 const ALL = { key: bytes("/"), rangeEnd: bytes("0") };
 /** These limits reject or drop requests, so only `overload` shrinks them. */
 const REAL_LIMITS: LimitValues = {
@@ -64,9 +66,13 @@ const contentsOf = (kvs: readonly KeyValue[]): Contents =>
   new Map(kvs.map(({ key, value }) => [text(key), text(value)]));
 
 for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++) {
-  test(`all interfaces agree under small limits (SIM_FROM=${seed})`, { timeout: 120_000 }, (t) =>
-    run(t, seed),
-  );
+  test(`all interfaces agree under small limits (SIM_FROM=${seed})`, { timeout: 120_000 }, (t) => {
+    const events: string[] = [];
+    // An RPC error has no stack, so only the members' logs can show what was slow, and why.
+    return run(t, seed, events).catch((cause: unknown) => {
+      throw new Error(events.slice(-REPORTED_EVENTS).join("\n"), { cause });
+    });
+  });
   test(`overload loses no acknowledged write (SIM_FROM=${seed})`, { timeout: 120_000 }, (t) =>
     overload(t, seed),
   );
@@ -112,7 +118,8 @@ async function overload(t: TestContext, seed: number): Promise<void> {
   }
 }
 
-async function run(t: TestContext, seed: number): Promise<void> {
+/** Adds the members' warnings and Raft events to `events`. */
+async function run(t: TestContext, seed: number, events: string[]): Promise<void> {
   setLimits({ seed, values: { ...REAL_LIMITS, ...DISK_STEP_LIMITS } });
   const errors: unknown[] = [];
   setProgrammingErrorHandler((error) => errors.push(error));
@@ -126,12 +133,19 @@ async function run(t: TestContext, seed: number): Promise<void> {
       `--cert-file=${certFile}`,
       `--key-file=${keyFile}`,
       "--heartbeat-interval=100",
-      "--election-timeout=2000",
+      // The members share one thread, which small limits make slow. An election would lose the
+      // forwarded writes, and the request timeout is derived from this setting too.
+      "--election-timeout=5000",
       "--bcrypt-cost=4",
       "--snapshot-count=10",
       `--snapshot-catchup-entries=${random.pick([2, 5000])}`,
     ],
-    log: (line) => void (/error|panic|fatal/.test(line.level) && errors.push(line)),
+    log(line) {
+      if (/error|panic|fatal/.test(line.level)) errors.push(line);
+      if (line.level !== "warn" && line.logger !== "raft") return;
+      const fields = inspect(line.fields, { breakLength: Infinity });
+      events.push(`${Math.round(performance.now())} ms: ${line.message} ${fields}`);
+    },
   });
   const clients = cluster.endpoints.map(
     (endpoint) =>
