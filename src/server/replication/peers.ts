@@ -54,6 +54,8 @@ export interface PeersDeps {
   readonly onHeartbeat?: (senderId: bigint) => void;
   /** Called if the leader knows of an acknowledgment of `index`, which is not in the log. */
   readonly onEntriesLost?: (index: number) => void;
+  /** Returns false for a message that Raft must not see yet. */
+  readonly admits?: (message: Message) => boolean;
   /** Returns how many voters should campaign before this one if the leader is gone. */
   readonly failoverRank: () => number;
   readonly handleRequest: (request: PeerRequest, respond: (response: PeerResponse) => void) => void;
@@ -321,6 +323,7 @@ export class Peers implements PeerHandlers {
       this.#deps.onEntriesLost?.(message.commit);
       return;
     }
+    if (this.#deps.admits?.(message) === false) return;
     if (isHeartbeatOrResponse(message)) this.#deps.onHeartbeat?.(message.from);
     if (message.type === MessageType.MsgProp) {
       this.#heldProposals.offer(message, this.#deps.clock.monotonicMs());
@@ -338,6 +341,9 @@ export class Peers implements PeerHandlers {
   onSnapshot(message: Message): SnapshotSink {
     if (!this.isParticipating || this.#isStopped || !this.#isAcceptable(message)) {
       return new RejectingSink(new Error("the snapshot is not for this member"));
+    }
+    if (this.#deps.admits?.(message) === false) {
+      return new RejectingSink(new Error("this member does not accept entries yet"));
     }
     if (isForRepair(message) && !this.#deps.isRepairing) {
       return new RejectingSink(new Error("this member is not quarantined"));
