@@ -559,11 +559,6 @@ export class Backend {
     expectChecksum("records", checksums.records, computed);
   }
 
-  /** Accepts the current content as correct: the next verification establishes a new checksum. */
-  discardChecksum(): void {
-    this.#queue.checksums.isKnown = false;
-  }
-
   /** Permanently stops all commits. Pending commit callbacks are never called. */
   freeze(): void {
     this.#queue.freeze();

@@ -49,9 +49,11 @@ export class DatabaseLockedError extends Error {
 /** Thrown for a corrupted database. The message includes the file, the location and the remedy. */
 export class DatabaseCorruptedError extends UnusableDataError {
   override readonly name: string = "DatabaseCorruptedError";
+  readonly reason: string;
 
   constructor(path: string, reason: string) {
     super(`the database ${path} is corrupted: ${reason}`);
+    this.reason = reason;
   }
 }
 

@@ -93,13 +93,13 @@ export function restoreMember(
   const path = `/${fileName}`;
   const file = disk.open(path, { mode: "create" });
   file.writeBlocking(bytes, 0);
-  file.close();
   const members = initialMembers(options).sort((a, b) => (a.id < b.id ? -1 : 1));
   const task = restoreDataDir({
     disk,
     clock,
     log: silentLogger,
     path,
+    source: file,
     dataDir: options.dataDir,
     walDir: undefined,
     skipHashCheck: true,
@@ -109,6 +109,7 @@ export function restoreMember(
     bumpRevision,
   });
   runTask(task, world);
+  file.close();
   machine.kill();
 }
 

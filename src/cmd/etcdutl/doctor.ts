@@ -43,6 +43,7 @@ import {
   summarize,
 } from "../../state/mvcc/content-summary.ts";
 import { FileRecords } from "../../state/mvcc/file-records.ts";
+import { findHashMismatch, salvageAdvice } from "../../storage/backup/backup.ts";
 import { type DataDirOptions, localRecordsOf, memberPaths } from "../../storage/data-dir.ts";
 import { ALL_RECORDS } from "../../storage/local-record-table.ts";
 import {
@@ -139,6 +140,9 @@ async function checkDatabaseFile(
     const store = await session.openReadOnly(path);
     try {
       const stats = checkDatabase(store, path, report);
+      // In a snapshot that etcd wrote, nothing else reveals a changed value.
+      if (stats !== undefined && findHashMismatch(store.file) !== undefined)
+        report.corrupted(path, "the file does not match its SHA-256");
       if (
         !report.findings.some((finding) => finding.severity === "error" && finding.path === path)
       ) {
@@ -220,9 +224,7 @@ async function runChecks(
 ): Promise<CheckResult> {
   const { disk } = session.deps;
   if (!disk.isDirectory(path)) {
-    const report = new Report(
-      `use another backup, or run "etcdutl recover --snapshot ${shellWord(path)} --output FILE" to save what is left`,
-    );
+    const report = new Report(salvageAdvice(path));
     return { path, report, database: await checkDatabaseFile(session, path, report) };
   }
   const options = { dataDir: path, walDir };

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
 import { mkdirSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { describe, it } from "node:test";
@@ -72,6 +73,21 @@ class Harness {
     this.out = console.output.toString();
     this.err = console.errors;
     return code;
+  }
+
+  read(path: string): Buffer {
+    const file = this.disk.open(path, { mode: "read" });
+    const bytes = Buffer.alloc(file.sizeBytes());
+    file.read(bytes, 0);
+    file.close();
+    return bytes;
+  }
+
+  write(path: string, bytes: Uint8Array): void {
+    this.disk.remove(path);
+    const file = this.disk.open(path, { mode: "create" });
+    file.writeBlocking(bytes, 0);
+    file.close();
   }
 
   storageVersion(): string | undefined {
@@ -282,15 +298,8 @@ describe("a compressed snapshot", () => {
   async function harnessWith(edit = (bytes: Uint8Array) => bytes): Promise<Harness> {
     const harness = new Harness();
     await harness.fill();
-    const { disk } = harness;
-    const database = disk.open("/d/member/snap/db", { mode: "read" });
-    const bytes = new Uint8Array(database.sizeBytes());
-    database.read(bytes, 0);
-    database.close();
-    const file = disk.open("/s.db.gz", { mode: "create" });
-    file.writeBlocking(edit(gzipSync(bytes)), 0);
-    file.close();
-    disk.makeDirectory(tmpdir());
+    harness.write("/s.db.gz", edit(gzipSync(harness.read("/d/member/snap/db"))));
+    harness.disk.makeDirectory(tmpdir());
     return harness;
   }
 
@@ -312,6 +321,65 @@ describe("a compressed snapshot", () => {
     assert.equal(await harness.run("snapshot", "status", "/s.db.gz"), 1);
     assert.match(harness.err, /the file is truncated or corrupted/);
   });
+
+  it("is salvaged as far as it can be decompressed", async () => {
+    for (const lostBytes of [0, 8]) {
+      const harness = await harnessWith((bytes) => bytes.subarray(0, bytes.length - lostBytes));
+      harness.disk.makeDirectory("/out");
+      const code = await harness.run("recover", "--snapshot=/s.db.gz", "--output=/out/new.db");
+      assert.deepEqual([code, harness.disk.list("/out")], [0, ["new.db"]], harness.err);
+      await harness.run("snapshot", "status", "/out/new.db", "-w", "json");
+      assert.ok(JSON.parse(harness.out).revision > 3, harness.out);
+      assert.ok(harness.read("/out/new.db").includes("v3"));
+    }
+  });
+});
+
+it("every command that takes a snapshot says how to decrypt an encrypted one", async () => {
+  const harness = new Harness();
+  for (const header of ["age-encryption.org/v1\n", "-----BEGIN AGE ENCRYPTED FILE-----\n"]) {
+    harness.write("/s", Buffer.from(header.padEnd(20_000, "x")));
+    for (const command of [
+      "snapshot status /s",
+      "snapshot suggest-bump /s",
+      "snapshot restore /s",
+      "hashkv /s",
+      "doctor /s",
+      "recover --snapshot=/s --output=/new.db",
+      "recover --snapshot=/s --data-dir=/d",
+    ]) {
+      assert.equal(await harness.run(...command.split(" ")), 1, command);
+      assert.match(harness.err, /^Error: \/s is encrypted; .*"age -d -i KEY_FILE -o FILE \/s"\n$/);
+    }
+  }
+});
+
+it("no command that rewrites a database gives a corrupted value a valid checksum", async () => {
+  const harness = new Harness();
+  await harness.fill();
+  const path = "/d/member/snap/db";
+  const bytes = harness.read(path);
+  bytes.write("v9", bytes.indexOf("v3"));
+  harness.write(path, bytes);
+  for (const command of ["defrag", "migrate --target-version=3.6 --force"]) {
+    await harness.run(...command.split(" "), "--data-dir=/d");
+    assert.equal(await harness.run("doctor", path), 1, command);
+    assert.match(harness.out, /checksum mismatch in keys and values/);
+  }
+  assert.equal(await harness.run("snapshot", "restore", path, "--skip-hash-check"), 1);
+  assert.match(harness.err, /checksum mismatch in keys and values.*etcdutl recover --snapshot/);
+});
+
+it("doctor rejects a snapshot that does not match its SHA-256", async () => {
+  const harness = new Harness();
+  await harness.fill();
+  const bytes = harness.read("/d/member/snap/db");
+  const hash = createHash("sha256").update(bytes).digest();
+  harness.write("/good.db", Buffer.concat([bytes, hash]));
+  assert.equal(await harness.run("doctor", "/good.db"), 0, harness.out);
+  harness.write("/bad.db", Buffer.concat([bytes, hash.reverse()]));
+  assert.equal(await harness.run("doctor", "/bad.db"), 1);
+  assert.match(harness.out, /does not match its SHA-256/);
 });
 
 it("backup list ends a range at a gap inside a summarized directory", async (t) => {

@@ -3,7 +3,7 @@
 import { silentLogger } from "../../base/log.ts";
 import { printable, shellWord } from "../../base/printable.ts";
 import type { CommandBody } from "../../cli/command.ts";
-import type { File } from "../../io/io.ts";
+import { removeQuietly } from "../../io/io.ts";
 import { NodeRandom } from "../../io/node-random.ts";
 import { toPromise } from "../../io/task.ts";
 import { PeerTls } from "../../net/peer/peer-tls.ts";
@@ -16,16 +16,15 @@ import {
   recoverFile,
 } from "../../salvage/recovery.ts";
 import { hasLosses } from "../../salvage/report.ts";
-import { COMPRESSED_SUFFIX } from "../../storage/backup/compression.ts";
 import { localRecordsOf, memberPaths } from "../../storage/data-dir.ts";
 import { Records } from "../../storage/local-record-table.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { displayName } from "../../wire/health-report.ts";
 import { confirm } from "../common/confirm.ts";
 import { badArguments, Exit, ExitCode } from "../common/exit.ts";
+import { openSnapshot } from "../common/open-snapshot.ts";
 import { textView } from "../common/printers.ts";
 import { asOwner } from "./as-owner.ts";
-import { decompressIfNeeded } from "./decompress.ts";
 import { RecoveryProgress } from "./recovery-progress.ts";
 import { reportJson, reportText } from "./recovery-report.ts";
 import type { UtlSession } from "./utl-session.ts";
@@ -94,7 +93,11 @@ file into a new snapshot.`,
           outputPath: output.value,
           disablesAuth: disableAuth.value,
         });
-      const snapshot = await openSnapshot(session, snapshotPath.value);
+      // The member's user often cannot read the backups, so open the file before dropping root.
+      const snapshot =
+        snapshotPath.value === ""
+          ? undefined
+          : await openSnapshot(session.deps.disk, snapshotPath.value);
       const options = {
         snapshot,
         name: name.value || undefined,
@@ -118,21 +121,19 @@ async function recoverSnapshot(
 ): Promise<void> {
   const { inputPath, outputPath } = options;
   session.checkExists(inputPath);
-  if (session.deps.disk.exists(outputPath)) throw badArguments(`${outputPath} already exists`);
-  if (inputPath.endsWith(COMPRESSED_SUFFIX))
-    throw badArguments(`decompress the file first, with "gzip -dc ${shellWord(inputPath)} > FILE"`);
-  const report = await toPromise(
-    recoverFile({ ...session.deps, random: new NodeRandom() }, options),
-  );
+  const { disk } = session.deps;
+  if (disk.exists(outputPath)) throw badArguments(`${outputPath} already exists`);
+  const decompressedPath = `${outputPath}.decompressed-${crypto.randomUUID()}`;
+  const report = await openSnapshot(disk, inputPath, decompressedPath)
+    .then((input) => {
+      input.close();
+      const deps = { ...session.deps, random: new NodeRandom() };
+      return toPromise(recoverFile(deps, { ...options, inputPath: input.path }));
+    })
+    .finally(() => removeQuietly(disk, decompressedPath));
   const next = `run "etcdutl snapshot restore ${shellWord(outputPath)}"`;
   const data = { path: outputPath, revision: report.revision, report: reportJson(report) };
   session.show(textView(reportText(report, next, Infinity), data));
-}
-
-/** Runs before root is dropped, because the member's user often cannot read the backups. */
-async function openSnapshot({ deps }: UtlSession, path: string): Promise<File | undefined> {
-  if (path === "") return undefined;
-  return (await decompressIfNeeded(deps.disk, path)) ?? deps.disk.open(path, { mode: "read" });
 }
 
 interface CommandOptions extends RecoveryOptions {

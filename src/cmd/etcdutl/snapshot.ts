@@ -16,17 +16,17 @@ import { clusterIdOf, memberIdOf } from "../../server/cluster/identity.ts";
 import { encodeMember } from "../../state/members.ts";
 import { type BackupStatus, backupStatus } from "../../storage/backup/backup.ts";
 import {
-  isAbsentOrEmpty,
+  checkRestoreTarget,
   type RestoredMember,
   type RestoreOptions,
   restoreDataDir,
 } from "../../storage/backup/restore.ts";
 import { bumpByClock } from "../../storage/backup/revision-bump.ts";
 import { badArguments, Exit, ExitCode, onlyArgument } from "../common/exit.ts";
+import { openSnapshot } from "../common/open-snapshot.ts";
 import { boxTable, field, textView, type View } from "../common/printers.ts";
 import { ProgressLine } from "../common/progress-line.ts";
 import { asUser, findDirectoryOwner } from "./as-owner.ts";
-import { decompressIfNeeded } from "./decompress.ts";
 import type { UtlSession } from "./utl-session.ts";
 
 /** The default of --initial-memory-map-size, which is accepted for compatibility but ignored. */
@@ -93,7 +93,6 @@ async function restore(
   args: readonly string[],
 ): Promise<void> {
   const path = onlyArgument(args, "snapshot restore requires exactly one argument");
-  session.checkSeekable(path);
   await (await prepareRestore(session, flags, { bumpsByDefault: false }))(path);
 }
 
@@ -117,17 +116,17 @@ export async function prepareRestore(
     .map(([member, urls]) => toMember(member, ids.get(member)!, urlTexts(urls)))
     .sort((left, right) => (left.id < right.id ? -1 : 1));
   const progress = new ProgressLine(session.deps.console, () => session.deps.clock.monotonicMs());
+  const { disk, clock } = session.deps;
+  const directories = {
+    dataDir: flags.dataDir.value === "" ? `${name}.etcd` : flags.dataDir.value,
+    walDir: flags.walDir.value === "" ? undefined : flags.walDir.value,
+  };
+  // Fail before a download or a decompression, which can take a long time.
+  checkRestoreTarget(disk, directories);
   return async (path) => {
-    const { disk, clock } = session.deps;
-    const directories = {
-      dataDir: flags.dataDir.value === "" ? `${name}.etcd` : flags.dataDir.value,
-      walDir: flags.walDir.value === "" ? undefined : flags.walDir.value,
-    };
-    const isEmpty = isAbsentOrEmpty(disk, directories.dataDir);
-    const owner = isEmpty ? findDirectoryOwner(directories) : undefined;
+    const owner = findDirectoryOwner(directories);
     // The owner often cannot read the backups, so root opens the file.
-    const source =
-      (await decompressIfNeeded(disk, path)) ?? (owner && disk.open(path, { mode: "read" }));
+    const source = await openSnapshot(disk, path);
     const options: Omit<RestoreOptions, keyof typeof directories> = {
       source,
       onCopied(bytes, totalBytes) {
@@ -146,7 +145,7 @@ export async function prepareRestore(
     };
     await asUser(owner, directories, (paths) =>
       toPromise(restoreDataDir({ ...options, ...paths })),
-    ).finally(() => source?.close());
+    ).finally(() => source.close());
     if (bumpRevision === 0) session.log.warn(UNBUMPED_WARNING);
   };
 }
@@ -223,7 +222,6 @@ function statusView(status: BackupStatus): View {
 
 /** Reads a snapshot's status. The deprecated `etcdctl snapshot status` also calls this function. */
 async function readStatus(session: UtlSession, path: string): Promise<BackupStatus> {
-  session.checkSeekable(path);
   session.checkExists(path);
   const store = await session.openReadOnly(path);
   try {

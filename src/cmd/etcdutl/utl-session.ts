@@ -1,6 +1,5 @@
 // The context of one etcdutl command: its console, global flags, disk and clock.
 
-import { statSync } from "node:fs";
 import type { Logger } from "../../base/log.ts";
 import type { Flag, FlagSet } from "../../cli/flag-set.ts";
 import { encodeConsole, lineLogger } from "../../cli/zap.ts";
@@ -11,8 +10,8 @@ import { memberPaths } from "../../storage/data-dir.ts";
 import { DatabaseCorruptedError, DatabaseLockedError, type Store } from "../../storage/store.ts";
 import type { Console } from "../common/console.ts";
 import { Exit } from "../common/exit.ts";
+import { openSnapshot } from "../common/open-snapshot.ts";
 import { parseFormat, render, type View } from "../common/printers.ts";
-import { decompressIfNeeded } from "./decompress.ts";
 
 export interface UtlDeps {
   readonly console: Console;
@@ -73,20 +72,9 @@ export class UtlSession {
     throw new Exit(1, wrapMessage(`stat ${path}: ${this.#statErrorText(path)}`));
   }
 
-  /**
-   * @throws Exit if the path is a pipe or device, because reading a snapshot needs random access
-   */
-  checkSeekable(path: string): void {
-    const stats = path === "-" ? undefined : statSync(path, { throwIfNoEntry: false });
-    if (path !== "-" && (stats === undefined || stats.isFile() || stats.isDirectory())) return;
-    throw new Exit(1, `${path} is not a regular file; save the snapshot to a file first`);
-  }
-
   /** Opens a database or a snapshot, which may be compressed, read-only under a shared lock. */
   async openReadOnly(path: string): Promise<Store> {
-    const file =
-      (await decompressIfNeeded(this.deps.disk, path)) ??
-      this.deps.disk.open(path, { mode: "read" });
+    const file = await openSnapshot(this.deps.disk, path);
     try {
       await this.#waitForLock(path, () => file.tryLock("shared"));
       return openDatabase(file);

@@ -7,13 +7,14 @@ import { byteText } from "../../base/byte-text.ts";
 import { crc32c } from "../../base/crc32c.ts";
 import { KeyedSet } from "../../base/keyed-map.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
+import { shellWord } from "../../base/printable.ts";
 import type { Disk, File } from "../../io/io.ts";
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
 import { ProtoError } from "../../wire/protobuf/reader.ts";
 import { DEFAULT_PAGE_SIZE } from "../bolt/page.ts";
 import { checkDiskSpace } from "../disk-space.ts";
 import { Bucket, MetaKey, readRevision, TOMBSTONE_KEY_BYTES } from "../schema.ts";
-import { Store } from "../store.ts";
+import { DatabaseCorruptedError, Store } from "../store.ts";
 
 const HASH_BYTES = 32;
 /** @fixed Part of etcd's snapshot format. */
@@ -41,8 +42,8 @@ export function copyBackup(
     readonly onCopied?: (bytes: number, totalBytes: number) => void;
   },
 ): void {
-  const { databaseBytes, hasHash } = layoutOf(source);
-  if (!hasHash && !options.skipHashCheck) {
+  const databaseBytes = databaseBytesOf(source);
+  if (!hasBackupHash(source) && !options.skipHashCheck) {
     throw new BackupError("snapshot missing hash but --skip-hash-check=false");
   }
   checkDiskSpace(disk, dirname(target), "the restored database", databaseBytes, /* reserved */ 0);
@@ -61,23 +62,36 @@ export function copyBackup(
   } finally {
     file.close();
   }
-  if (hasHash && !options.skipHashCheck) compareHash(source, digest);
+  const mismatch = options.skipHashCheck ? undefined : findHashMismatch(source, digest);
+  if (mismatch !== undefined) throw new BackupError(mismatch);
 }
 
-/** Checks a backup against its hash, unless it is a plain database file. @throws BackupError */
-export function checkBackupHash(file: File): void {
-  if (layoutOf(file).hasHash) compareHash(file, hashDatabase(file));
+/** Fills a new file. `onWritten` receives its size after each chunk. */
+export async function writeChunks(
+  file: File,
+  chunks: AsyncIterable<Uint8Array>,
+  onWritten?: (sizeBytes: number) => void,
+): Promise<void> {
+  let sizeBytes = 0;
+  for await (const chunk of chunks) {
+    file.writeBlocking(chunk, sizeBytes);
+    sizeBytes += chunk.length;
+    onWritten?.(sizeBytes);
+  }
 }
 
-function layoutOf(file: File): { readonly databaseBytes: number; readonly hasHash: boolean } {
-  const sizeBytes = file.sizeBytes();
-  const hasHash = sizeBytes % DATABASE_ALIGNMENT_BYTES === HASH_BYTES;
-  return { databaseBytes: hasHash ? sizeBytes - HASH_BYTES : sizeBytes, hasHash };
+/** Returns false for a plain copy of a database, and for most truncated files. */
+export function hasBackupHash(file: File): boolean {
+  return file.sizeBytes() % DATABASE_ALIGNMENT_BYTES === HASH_BYTES;
+}
+
+function databaseBytesOf(file: File): number {
+  return file.sizeBytes() - (hasBackupHash(file) ? HASH_BYTES : 0);
 }
 
 /** Returns the SHA-256 of the database in a backup. A chunk is valid only during `onChunk`. */
 function hashDatabase(file: File, onChunk?: (chunk: Uint8Array, at: number) => void): Uint8Array {
-  const { databaseBytes } = layoutOf(file);
+  const databaseBytes = databaseBytesOf(file);
   const digest = createHash("sha256");
   const buffer = new Uint8Array(COPY_CHUNK_BYTES);
   for (let at = 0; at < databaseBytes; ) {
@@ -90,11 +104,35 @@ function hashDatabase(file: File, onChunk?: (chunk: Uint8Array, at: number) => v
   return digest.digest();
 }
 
-function compareHash(file: File, actual: Uint8Array): void {
+/** Returns etcd's error message if the file has a hash, and the database does not match it. */
+export function findHashMismatch(file: File, digest?: Uint8Array): string | undefined {
+  if (!hasBackupHash(file)) return undefined;
+  const actual = digest ?? hashDatabase(file);
   const expected = new Uint8Array(HASH_BYTES);
-  file.read(expected, layoutOf(file).databaseBytes);
-  if (Buffer.compare(expected, actual) === 0) return;
-  throw new BackupError(`expected sha256 [${expected.join(" ")}], got [${actual.join(" ")}]`);
+  file.read(expected, databaseBytesOf(file));
+  if (Buffer.compare(expected, actual) === 0) return undefined;
+  return `expected sha256 [${expected.join(" ")}], got [${actual.join(" ")}]`;
+}
+
+/**
+ * Verifies a database that no SHA-256 vouches for: its pages, and the checksums that it has if
+ * Quorate wrote it. `path` is the name under which the user knows it.
+ * @throws BackupError
+ */
+export function verifyDatabase(file: File, path: string): void {
+  let problem: string | undefined;
+  try {
+    [problem] = new Store(file, /* loadsFreelist */ false).checkIntegrity();
+  } catch (error) {
+    if (!(error instanceof DatabaseCorruptedError)) throw error;
+    problem = error.reason;
+  }
+  if (problem !== undefined)
+    throw new BackupError(`${path} is corrupted: ${problem}; ${salvageAdvice(path)}`);
+}
+
+export function salvageAdvice(path: string): string {
+  return `use another backup, or run "etcdutl recover --snapshot ${shellWord(path)} --output FILE" to save what is left`;
 }
 
 export interface BackupStatus {

@@ -3,7 +3,7 @@ import { createHash } from "node:crypto";
 import { describe, it } from "node:test";
 import { PowerLoss, type SimDisk } from "../../../test/simulation/sim-disk.ts";
 import { SimWorld } from "../../../test/simulation/world.ts";
-import { type Logger, silentLogger } from "../../base/log.ts";
+import { silentLogger } from "../../base/log.ts";
 import type { Io } from "../../io/io.ts";
 import { toPromise } from "../../io/task.ts";
 import { decodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
@@ -90,11 +90,13 @@ class Fixture {
   async restore(changes: Partial<RestoreOptions> = {}): Promise<void> {
     let outcome: Error | true | undefined;
     const { clock, disk } = this.io;
+    const { path = "/b/backup" } = changes;
     const task = restoreDataDir({
       clock,
       disk,
       log: silentLogger,
-      path: "/b/backup",
+      path,
+      source: disk.open(path, { mode: "read" }),
       dataDir: "/r",
       walDir: undefined,
       skipHashCheck: false,
@@ -223,22 +225,21 @@ describe("restoreDataDir", () => {
     assert.equal(backupStatus(store).revision, 4);
   });
 
-  it("warns about corrupted values that --skip-hash-check lets through", async () => {
-    const fixture = new Fixture();
-    fixture.makeBackup("/b/backup", { hash: false });
-    const warnings: unknown[] = [];
-    const log: Logger = { ...silentLogger, warn: (_, fields) => warnings.push(fields?.["error"]) };
-    await fixture.restore({ skipHashCheck: true, log, dataDir: "/intact" });
-    assert.deepEqual(warnings, []);
-
-    const file = fixture.disk.open("/b/backup", { mode: "read" });
-    const content = Buffer.alloc(openDatabase(file).db.sizeBytes);
-    file.read(content, 0);
-    // Field 5 (value) of the first KeyValue: tag, length, "1".
-    const valueAt = content.indexOf(Buffer.of(0x2a, 1, 0x31)) + 2;
-    fixture.disk.flipBit("/b/backup", valueAt * 8);
-    await fixture.restore({ skipHashCheck: true, log });
-    assert.match(String(warnings), /^checksum mismatch in keys and values/);
+  it("rejects a copy whose own checksum fails, even with --skip-hash-check", async () => {
+    // Field 5 (value) of the first KeyValue, and the record of the old member.
+    for (const content of [Buffer.of(0x2a, 1, 0x31), Buffer.from("old")]) {
+      const fixture = new Fixture();
+      fixture.makeBackup("/b/backup", { hash: false });
+      const file = fixture.disk.open("/b/backup", { mode: "read" });
+      const bytes = Buffer.alloc(file.sizeBytes());
+      file.read(bytes, 0);
+      fixture.disk.flipBit("/b/backup", (bytes.indexOf(content) + 2) * 8);
+      await assert.rejects(
+        fixture.restore({ skipHashCheck: true }),
+        /\/b\/backup is corrupted: checksum mismatch .*"etcdutl recover --snapshot \/b\/backup --output/,
+      );
+      assert.equal(fixture.disk.exists("/r/member"), false);
+    }
   });
 
   it("accepts existing volume roots, and leaves them empty on failure", async () => {
@@ -260,7 +261,6 @@ describe("restoreDataDir", () => {
     await assert.rejects(fixture.restore({ walDir: "/w" }), /^BackupError: wal-dir "\/w" exists$/);
     await fixture.restore();
     await assert.rejects(fixture.restore(), /data-dir "\/r" not empty or could not be read/);
-    await assert.rejects(fixture.restore({ dataDir: "/r2", path: "/b/none" }), { code: "ENOENT" });
   });
 
   it("is durable once complete, and can be retried after an earlier crash", async () => {

@@ -16,13 +16,13 @@ import { finish, type Task } from "../../io/task.ts";
 import { encodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
 import { ConfChangeType, EntryType, encodeConfChange } from "../../wire/generated/messages/raft.ts";
 import { Backend } from "../backend.ts";
-import { makeDirectoryDurably, memberPaths } from "../data-dir.ts";
+import { type DataDirOptions, makeDirectoryDurably, memberPaths } from "../data-dir.ts";
 import { Bucket, MetaKey, revisionBytes, storedTombstoneSummaryKeys } from "../schema.ts";
 import { RESTORED_PERMISSIONS, writeSnapshot } from "../snapshot/snapshots.ts";
 import type { V2Membership } from "../snapshot/v2-store.ts";
 import type { WalEntry } from "../wal/record.ts";
 import { Wal } from "../wal/wal.ts";
-import { BackupError, copyBackup } from "./backup.ts";
+import { BackupError, copyBackup, verifyDatabase } from "./backup.ts";
 import { addBump, aheadOfClockWarning, bumpByClock } from "./revision-bump.ts";
 
 /** Directory entries that a file system creates in the root of an empty volume. */
@@ -47,10 +47,10 @@ export interface RestoreOptions {
   readonly disk: Disk;
   readonly clock: Clock;
   readonly log: Logger;
-  /** The backup. */
+  /** The name of the backup, for messages. */
   readonly path: string;
-  /** The decompressed content, if the backup is compressed. The caller closes this file. */
-  readonly source?: File | undefined;
+  /** Its uncompressed content. The caller closes this file. */
+  readonly source: File;
   readonly dataDir: string;
   readonly walDir: string | undefined;
   readonly skipHashCheck: boolean;
@@ -75,11 +75,8 @@ export interface RestoreOptions {
 export function* restoreDataDir(options: RestoreOptions): Task {
   const { disk, dataDir, path, log } = options;
   const paths = memberPaths(options);
-  if (!isAbsentOrEmpty(disk, dataDir)) {
-    throw new BackupError(`data-dir "${dataDir}" not empty or could not be read`);
-  }
+  checkRestoreTarget(disk, options);
   const walExists = disk.exists(paths.wal);
-  if (!isAbsentOrEmpty(disk, paths.wal)) throw new BackupError(`wal-dir "${paths.wal}" exists`);
   const fields = { path, "wal-dir": paths.wal, "data-dir": dataDir, "snap-dir": paths.snap };
   log.info("restoring snapshot", fields);
   try {
@@ -98,15 +95,27 @@ export function* restoreDataDir(options: RestoreOptions): Task {
 }
 
 function copyDatabase(options: RestoreOptions, target: string): void {
-  const { disk, path } = options;
-  const source = options.source ?? disk.open(path, { mode: "read" });
+  const { disk, source, path } = options;
+  makeDirectoryDurably(disk, dirname(target));
+  copyBackup(disk, source, target, options);
+  disk.syncDirectory(dirname(target));
+  if (!options.skipHashCheck) return;
+  // Every plain copy of `db` needs the flag, so it cannot mean that corruption is acceptable.
+  const copy = disk.open(target, { mode: "read" });
   try {
-    makeDirectoryDurably(disk, dirname(target));
-    copyBackup(disk, source, target, options);
-    disk.syncDirectory(dirname(target));
+    verifyDatabase(copy, path);
   } finally {
-    if (source !== options.source) source.close();
+    copy.close();
   }
+}
+
+/** @throws BackupError unless the data directory and the WAL directory are absent or empty */
+export function checkRestoreTarget(disk: Disk, directories: DataDirOptions): void {
+  const { dataDir } = directories;
+  if (!isAbsentOrEmpty(disk, dataDir))
+    throw new BackupError(`data-dir "${dataDir}" not empty or could not be read`);
+  const { wal } = memberPaths(directories);
+  if (!isAbsentOrEmpty(disk, wal)) throw new BackupError(`wal-dir "${wal}" exists`);
 }
 
 /** Reports whether `path` is absent or an empty directory, which may be the root of a volume. */
@@ -138,15 +147,6 @@ function editDatabase(options: RestoreOptions, path: string, done: Done): void {
 
 function startNewCluster(backend: Backend, options: RestoreOptions): void {
   const { log, members } = options;
-  if (options.skipHashCheck) {
-    // An operator uses --skip-hash-check to salvage a database that fails its checksum. But the
-    // flag is also needed to restore any plain copy of `db`, so the operator may be unaware of any
-    // corruption and needs a warning.
-    const [error] = backend.checkIntegrity();
-    if (error !== undefined)
-      log.warn("restoring a corrupted database without repairing it", { error });
-    backend.discardChecksum();
-  }
   log.info("Trimming membership information from the backend...");
   for (const bucket of [Bucket.members, Bucket.membersRemoved]) {
     const keys: Uint8Array[] = [];

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { readdirSync, readFileSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
+import { gzipSync } from "node:zlib";
 import { bytes, text } from "../../../src/client/rpc/bytes.ts";
 import type { CallEngine } from "../../../src/client/rpc/call-engine.ts";
 import { Client } from "../../../src/client/rpc/client.ts";
@@ -100,10 +101,31 @@ test("a snapshot gives the same export as the cluster, unless it is corrupted", 
   assert.match((await offline(["--rev=99999"])).err, /future revision/);
 
   const saved = readFileSync(path);
-  writeFileSync(path, saved.toString("latin1").replaceAll("1299=299", "1299=298"), "latin1");
-  const { code, out, err } = await offline([]);
-  assert.deepEqual([code, out], [1, ""]);
-  assert.match(err, /failed to read a snapshot: expected sha256/);
+  const outputs = async () => [
+    await offline([]),
+    await runLive(["history", "/snap/0", `--snapshot=${path}`]),
+  ];
+  const expected = await outputs();
+  assert.match(expected[1]!.out, /old/);
+  writeFileSync(path, gzipSync(saved));
+  assert.deepEqual(await outputs(), expected);
+
+  const changed = Buffer.from(
+    saved.toString("latin1").replaceAll("1299=299", "1299=298"),
+    "latin1",
+  );
+  const withoutHash = changed.subarray(0, -32);
+  for (const [content, reason] of [
+    [changed, /failed to read a snapshot: expected sha256/],
+    [withoutHash, /checksum mismatch in keys and values.*etcdutl recover/],
+    ["age-encryption.org/v1\n", /is encrypted; decrypt it first/],
+  ] as const) {
+    writeFileSync(path, content);
+    for (const { code, out, err } of await outputs()) {
+      assert.deepEqual([code, out], [1, ""]);
+      assert.match(err, reason);
+    }
+  }
 });
 
 test("an import renames, shows its plan, and asks only before it overwrites", async () => {

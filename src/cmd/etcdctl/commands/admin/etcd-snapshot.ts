@@ -25,7 +25,12 @@ import { loadMvccFromFile } from "../../../../state/mvcc/content-summary.ts";
 import type { Mvcc } from "../../../../state/mvcc/mvcc.ts";
 import { endsWithLease } from "../../../../state/mvcc/space-usage.ts";
 import { countKeys, readChunks } from "../../../../state/range/read-keys.ts";
-import { checkBackupHash, openDatabase } from "../../../../storage/backup/backup.ts";
+import {
+  findHashMismatch,
+  hasBackupHash,
+  openDatabase,
+  verifyDatabase,
+} from "../../../../storage/backup/backup.ts";
 import { ReusedMemory } from "../../../../storage/bolt/scan.ts";
 import { checkDiskSpace, WAL_RESERVE_BYTES } from "../../../../storage/disk-space.ts";
 import type { RecordVisitor } from "../../../../storage/overlay.ts";
@@ -48,6 +53,7 @@ import type { StatusResponse } from "../../../../wire/generated/messages/rpc-mai
 import { KeyValueView, viewKeyValue } from "../../../../wire/key-value.ts";
 import { RpcError } from "../../../../wire/status.ts";
 import { Exit, ExitCode } from "../../../common/exit.ts";
+import { openSnapshot } from "../../../common/open-snapshot.ts";
 import { ProgressLine } from "../../../common/progress-line.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
 import { EndpointClient } from "./endpoints.ts";
@@ -91,12 +97,14 @@ export class EtcdSnapshot {
     }
   }
 
-  /** Reads a file from `etcdctl snapshot save`. @throws Exit */
-  static open(path: string): EtcdSnapshot {
+  /** @throws Exit */
+  static async open(path: string): Promise<EtcdSnapshot> {
     let file: File | undefined;
     try {
-      file = new NodeDisk().open(path, { mode: "read" });
-      checkBackupHash(file);
+      file = await openSnapshot(new NodeDisk(), path);
+      const mismatch = findHashMismatch(file);
+      if (mismatch !== undefined) throw new Error(mismatch);
+      if (!hasBackupHash(file)) verifyDatabase(file, path);
       return new EtcdSnapshot(file);
     } catch (error) {
       file?.close();

@@ -111,7 +111,7 @@ download can otherwise raise that alarm. It requires the root role.`,
       const snapshot =
         path.value === ""
           ? undefined
-          : (await import("./etcd-snapshot.ts")).EtcdSnapshot.open(path.value);
+          : await (await import("./etcd-snapshot.ts")).EtcdSnapshot.open(path.value);
       if (prefix.value) {
         const options = { ...range, deletesOnly: deletes.value, snapshot };
         return showPrefixHistory(session, args[0]!, options);

@@ -55,7 +55,7 @@ async function readCluster(session: CtlSession, range: RangeChecksumRequest): Pr
 
 async function readSnapshot(path: string, range: RangeChecksumRequest): Promise<KeySource> {
   const { EtcdSnapshot } = await import("../admin/etcd-snapshot.ts");
-  return EtcdSnapshot.open(path).range(range);
+  return (await EtcdSnapshot.open(path)).range(range);
 }
 
 async function exportKeys(source: KeySource, request: ExportRequest): Promise<ExportSummary> {
