@@ -13,6 +13,7 @@ import { assert } from "../base/assert.ts";
 import { countOf } from "../base/english.ts";
 import { fileSizeBytes } from "../io/io.ts";
 import { runInSlices, type Task } from "../io/task.ts";
+import { loadState, type OfflineDeps } from "../server/offline.ts";
 import type { Leaf, PageScan } from "../server/repair/inspect/page-scan.ts";
 import { type Root, verifiedRecordsChecksum } from "../server/repair/inspect/roots.ts";
 import type { Backend } from "../storage/backend.ts";
@@ -24,7 +25,7 @@ import { beginsAtCreation, entriesOf, LogSummary } from "./log-summary.ts";
 import { Losses } from "./losses.ts";
 import { redo } from "./redo.ts";
 import { replay } from "./replay.ts";
-import { commit, loadState, type RebuildDeps, type Scratch, withBackend } from "./scratch.ts";
+import { commit, type Scratch, withBackend } from "./scratch.ts";
 import { checkFitsLog, type Rebuilt, type Sources, scanFile } from "./sources.ts";
 
 const NO_DATA =
@@ -50,7 +51,7 @@ interface Copied extends CopiedRecords {
 }
 
 /** @throws Error if nothing is left or the pages belong to another WAL, or after an I/O error */
-export function* salvage(deps: RebuildDeps, sources: Sources): Task<Rebuilt> {
+export function* salvage(deps: OfflineDeps, sources: Sources): Task<Rebuilt> {
   const { disk } = deps;
   const { inspection, path, databasePath } = sources;
   const scan = yield* pagesWithSnapshot(deps, sources);
@@ -69,7 +70,7 @@ export function* salvage(deps: RebuildDeps, sources: Sources): Task<Rebuilt> {
 
 /** Adds the snapshot's pages to the database's. The newer of the two supplies the tree. */
 function* pagesWithSnapshot(
-  deps: RebuildDeps,
+  deps: OfflineDeps,
   { inspection, pages, snapshot }: Sources,
 ): Task<PageScan> {
   if (snapshot === undefined) return pages;
@@ -88,7 +89,7 @@ function* pagesWithSnapshot(
 
 /** Step 1. It releases the scan's leaves, because the key index needs their memory. */
 function* copyPages(
-  deps: RebuildDeps,
+  deps: OfflineDeps,
   { inspection, lastIndex }: Sources,
   scan: PageScan,
   backend: Backend,
@@ -130,7 +131,7 @@ function* copyPages(
 
 /** Steps 2 and 3. */
 function* applyLog(
-  deps: RebuildDeps,
+  deps: OfflineDeps,
   sources: Sources,
   scratch: Scratch,
   copied: Copied,
@@ -179,7 +180,7 @@ function* applyLog(
 }
 
 function* checkPagesFitLog(
-  deps: RebuildDeps,
+  deps: OfflineDeps,
   sources: Sources,
   scratch: Scratch,
   { root, index, scan, log }: Copied,

@@ -6,6 +6,7 @@
 
 import { crc32 } from "node:zlib";
 import type { Steps } from "../base/job.ts";
+import type { OfflineDeps } from "../server/offline.ts";
 import { unlessDamaged } from "../server/repair/inspect/damaged-reads.ts";
 import type { Inspection } from "../server/repair/inspect/inspection.ts";
 import { ROOT } from "../state/auth/auth-store.ts";
@@ -23,7 +24,6 @@ import { Proposal, readProposal } from "../wire/internal-raft-request.ts";
 import { decodeLegacyRequest } from "../wire/legacy-request.ts";
 import { RpcError } from "../wire/status.ts";
 import { partitionPoint, type RevisionRange } from "./losses.ts";
-import type { RebuildDeps } from "./scratch.ts";
 
 /** Stands for the value of a put with `ignore_value`. */
 const KEPT_VALUE = Buffer.from("\0the previous value\0");
@@ -44,7 +44,7 @@ export function beginsAtCreation(wal: WalScan): boolean {
 
 /** Yields the readable entries in (`after`, `last`], and reports the progress. */
 export function* entriesOf(
-  { onProgress }: RebuildDeps,
+  { onProgress }: OfflineDeps,
   { disk, wal }: Inspection,
   { after, last }: { readonly after: number; readonly last: number },
 ): Generator<WalEntry, void> {

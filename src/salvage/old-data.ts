@@ -3,9 +3,10 @@
 
 import { type Disk, fileSizeBytes } from "../io/io.ts";
 import type { Task } from "../io/task.ts";
+import type { OfflineDeps } from "../server/offline.ts";
 import { type DataDirOptions, memberPaths } from "../storage/data-dir.ts";
 import { checkDiskSpace } from "../storage/disk-space.ts";
-import { copyFile, type RebuildDeps } from "./scratch.ts";
+import { copyFile } from "./scratch.ts";
 
 /** The name identifies the end of the log, so that an intact member is copied only once. */
 export function oldDataPath(options: DataDirOptions, term: number, lastIndex: number): string {
@@ -22,7 +23,7 @@ export function* copyMemberData(
   disk: Disk,
   options: DataDirOptions,
   target: string,
-  onProgress: RebuildDeps["onProgress"],
+  onProgress: OfflineDeps["onProgress"],
 ): Task {
   const temporary = partialCopyPath(options);
   const directories = [temporary, `${temporary}/snap`, `${temporary}/wal`];

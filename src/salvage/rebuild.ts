@@ -8,6 +8,7 @@
 
 import { dirname } from "node:path/posix";
 import { runInSlices, type Task } from "../io/task.ts";
+import type { OfflineDeps } from "../server/offline.ts";
 import type { Commit, Inspection } from "../server/repair/inspect/inspection.ts";
 import { checkDiskSpace } from "../storage/disk-space.ts";
 import { reachFrom } from "../storage/wal/scan.ts";
@@ -24,7 +25,7 @@ import {
   type Start,
   type StartFacts,
 } from "./rules.ts";
-import { commit, copyFile, type RebuildDeps, type Scratch, withScratch } from "./scratch.ts";
+import { commit, copyFile, type Scratch, withScratch } from "./scratch.ts";
 import {
   checkFitsLog,
   positionOf,
@@ -41,7 +42,7 @@ import {
  * @throws Error if the sources do not belong together, nothing is left, or the disk fails
  */
 export function* rebuild(
-  deps: RebuildDeps,
+  deps: OfflineDeps,
   inspection: Inspection,
   options: RebuildOptions,
 ): Task<RebuildResult> {
@@ -74,7 +75,7 @@ function startFactsOf(sources: Sources): StartFacts {
 
 /** Step 3. Returns undefined if the replay may have permitted requests that were denied. */
 function* replayFrom(
-  deps: RebuildDeps,
+  deps: OfflineDeps,
   sources: Sources,
   start: Exclude<Start, "pages">,
 ): Task<Rebuilt | undefined> {
@@ -114,7 +115,7 @@ function* replayFrom(
  * @throws Error if it visibly does not
  */
 function* checkStart(
-  deps: RebuildDeps,
+  deps: OfflineDeps,
   sources: Sources,
   scratch: Scratch,
   start: Exclude<Start, "pages">,
@@ -127,7 +128,7 @@ function* checkStart(
   return yield* checkFitsLog(deps, sources, scratch, { source: start, ...position });
 }
 
-function* copyCommit({ disk }: RebuildDeps, { inspection, path }: Sources, file: Commit): Task {
+function* copyCommit({ disk }: OfflineDeps, { inspection, path }: Sources, file: Commit): Task {
   const { pageCount, pageSize } = file.meta;
   checkDiskSpace(disk, dirname(path), "the recovery", pageCount * pageSize, /* reserved */ 0);
   yield* copyFile(inspection.disk, file.path, path, file);
@@ -135,7 +136,7 @@ function* copyCommit({ disk }: RebuildDeps, { inspection, path }: Sources, file:
 
 /** The missing entries may have changed the users, so these stay as they were before the gap. */
 function* redoAfterGap(
-  deps: RebuildDeps,
+  deps: OfflineDeps,
   { inspection, lastIndex }: Sources,
   scratch: Scratch,
   { index, revision }: Replayed,

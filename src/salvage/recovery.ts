@@ -25,11 +25,11 @@ import { type File, removeQuietly } from "../io/io.ts";
 import { finish, runInSlices, type Task } from "../io/task.ts";
 import { EvictedData } from "../server/auto-join/evicted-data.ts";
 import { catchError } from "../server/backup/backup-store.ts";
-import { NO_CONF_STATE } from "../server/backup/replayer.ts";
-import { writeSnapshot as writeSnapshotFile } from "../server/backup/snapshot-file.ts";
+import { saveSnapshot } from "../server/backup/replayer.ts";
 import { clusterIdOf, memberIdOf } from "../server/cluster/identity.ts";
 import { recordForcedIncarnation } from "../server/cluster/incarnation.ts";
-import { confChangeOf } from "../server/conf-change.ts";
+import { confChangeOf, NO_CONF_STATE } from "../server/conf-change.ts";
+import type { OfflineDeps } from "../server/offline.ts";
 import { unlessDamaged } from "../server/repair/inspect/damaged-reads.ts";
 import { type Inspection, inspect } from "../server/repair/inspect/inspection.ts";
 import { type Plan, planFor } from "../server/repair/plan.ts";
@@ -38,7 +38,7 @@ import { V2DataError } from "../server/snapshots/v2-data.ts";
 import { Alarms } from "../state/alarms.ts";
 import { encodeConfState, idText, type MemberRecord, Members } from "../state/members.ts";
 import type { Backend } from "../storage/backend.ts";
-import { copyBackup } from "../storage/backup/backup.ts";
+import { copyBackup, hasBackupHash } from "../storage/backup/backup.ts";
 import { startAtRevision } from "../storage/backup/restore.ts";
 import {
   addBump,
@@ -66,7 +66,7 @@ import { copyMemberData, oldDataPath, partialCopyPath } from "./old-data.ts";
 import { findPossibleOthers, type OldCluster } from "./quorum-probe.ts";
 import { rebuild } from "./rebuild.ts";
 import { hasLosses, type RecoveryReport, reportOn } from "./report.ts";
-import { commit, currentRevision, type RebuildDeps, withBackend } from "./scratch.ts";
+import { commit, currentRevision, withBackend } from "./scratch.ts";
 
 /**
  * The old cluster may have held elections that this member missed. Clients such as Patroni reject a
@@ -116,7 +116,7 @@ interface Findings extends Pick<RecoveryPlan, "diagnosis" | "report" | "isRepeat
 }
 
 export class Recovery {
-  readonly #deps: RebuildDeps;
+  readonly #deps: OfflineDeps;
   readonly #options: RecoveryOptions;
   readonly #paths: ReturnType<typeof memberPaths>;
   /** Holds the recovered database until it is installed. */
@@ -127,7 +127,7 @@ export class Recovery {
   #outcome: Outcome | undefined;
 
   /** The caller must call `close`. */
-  constructor(deps: RebuildDeps, options: RecoveryOptions) {
+  constructor(deps: OfflineDeps, options: RecoveryOptions) {
     this.#deps = deps;
     this.#options = options;
     this.#paths = memberPaths(options);
@@ -192,9 +192,8 @@ export class Recovery {
     const { snapshot } = this.#options;
     if (snapshot === undefined) return undefined;
     const path = `${this.#scratchPath}-snapshot`;
-    // A plain copy of the database file has no hash at its end.
     copyBackup(disk, snapshot, path, {
-      skipHashCheck: snapshot.sizeBytes() % 512 === 0,
+      skipHashCheck: !hasBackupHash(snapshot),
       onCopied: (done, total) => onProgress?.(done, total, "copying the snapshot"),
     });
     return path;
@@ -428,7 +427,7 @@ export class Recovery {
  * @throws Error if nothing is left, if the root user is lost, or after an I/O error
  */
 export function* recoverFile(
-  deps: RebuildDeps,
+  deps: OfflineDeps,
   options: {
     readonly inputPath: string;
     readonly outputPath: string;
@@ -460,12 +459,7 @@ export function* recoverFile(
       startAtRevision(backend, silentLogger, currentRevision(backend) + 1);
       backend.resetApplied(0, 0);
       yield* commit(backend);
-      const snapshot = yield* backend.openSnapshot();
-      try {
-        yield* writeSnapshotFile(disk, snapshot, { path: outputPath });
-      } finally {
-        snapshot.close();
-      }
+      yield* saveSnapshot(disk, backend, outputPath);
     });
     return report;
   } finally {

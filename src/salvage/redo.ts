@@ -9,7 +9,7 @@ import { assert } from "../base/assert.ts";
 import { countOf } from "../base/english.ts";
 import { latin1, latin1Bytes } from "../base/latin1.ts";
 import type { Task } from "../io/task.ts";
-import { applyOffline } from "../server/backup/replayer.ts";
+import { applyOffline } from "../server/offline.ts";
 import { ROOT } from "../state/auth/auth-store.ts";
 import { decodeRangeEnd } from "../state/mvcc/mvcc.ts";
 import type { State } from "../state/state.ts";

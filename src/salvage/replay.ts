@@ -5,7 +5,8 @@ import { assert } from "../base/assert.ts";
 import { ETCD_VERSION } from "../base/etcd-version.ts";
 import { SLICE_MS } from "../io/job-queue.ts";
 import { nextIteration, type Task } from "../io/task.ts";
-import { applyOffline } from "../server/backup/replayer.ts";
+import type { OfflineDeps } from "../server/offline.ts";
+import { applyOffline } from "../server/offline.ts";
 import type { Inspection } from "../server/repair/inspect/inspection.ts";
 import type { AuthStore } from "../state/auth/auth-store.ts";
 import { compareMajorMinor } from "../state/members.ts";
@@ -16,7 +17,7 @@ import type { InternalRaftRequest } from "../wire/generated/messages/raft-intern
 import { decodeLegacyRequest } from "../wire/legacy-request.ts";
 import { requestOf } from "./log-summary.ts";
 import type { ReplayedUsers } from "./rules.ts";
-import { commit, type RebuildDeps, type Scratch } from "./scratch.ts";
+import { commit, type Scratch } from "./scratch.ts";
 
 export interface Replayed extends ReplayedUsers {
   /** The last entry that was applied, and the revision after it. */
@@ -31,7 +32,7 @@ export interface Replayed extends ReplayedUsers {
 
 /** Applies and commits the entries up to `lastIndex` or the first gap. */
 export function* replay(
-  { disk, clock, onProgress }: RebuildDeps,
+  { disk, clock, onProgress }: OfflineDeps,
   inspection: Inspection,
   { path, backend, state }: Scratch,
   lastIndex: number,

@@ -3,6 +3,7 @@
 
 import { assert } from "../base/assert.ts";
 import type { Task } from "../io/task.ts";
+import type { OfflineDeps } from "../server/offline.ts";
 import type { Inspection } from "../server/repair/inspect/inspection.ts";
 import { findHole } from "../server/repair/plan.ts";
 import { ROOT } from "../state/auth/auth-store.ts";
@@ -10,7 +11,7 @@ import type { State } from "../state/state.ts";
 import { reachFrom } from "../storage/wal/scan.ts";
 import { beginsAtCreation } from "./log-summary.ts";
 import type { KeyProblem, RevisionRange } from "./losses.ts";
-import { commit, liveSlots, type RebuildDeps, withScratch } from "./scratch.ts";
+import { commit, liveSlots, withScratch } from "./scratch.ts";
 import type { RebuildResult } from "./sources.ts";
 
 /** Bounds the memory for the counts, because every key may have a prefix of its own. */
@@ -55,7 +56,7 @@ export function hasLosses({ losses, keys, gaps }: RecoveryReport): boolean {
  * @throws Error if the cluster would come back open, or without an administrator
  */
 export function reportOn(
-  deps: RebuildDeps,
+  deps: OfflineDeps,
   inspection: Inspection,
   rebuilt: RebuildResult,
   options: ReportOptions,

@@ -1,13 +1,10 @@
 // The scratch database in which a recovery takes place.
 
-import { ETCD_VERSION } from "../base/etcd-version.ts";
-import { silentLogger } from "../base/log.ts";
 import type { Disk } from "../io/io.ts";
-import { randomHashKey } from "../io/node-random.ts";
-import { finish, race, runInSlices, type Task, waitFor, withCleanup } from "../io/task.ts";
-import { MANUAL_COMMITS, type ReplayDeps } from "../server/backup/replayer.ts";
-import { DEFAULT_STATE_SETTINGS, State } from "../state/state.ts";
-import { Backend } from "../storage/backend.ts";
+import { finish, type Task, waitFor, withCleanup } from "../io/task.ts";
+import { loadState, type OfflineDeps, openOffline } from "../server/offline.ts";
+import type { State } from "../state/state.ts";
+import type { Backend } from "../storage/backend.ts";
 import { View } from "../storage/bolt/db.ts";
 import { encodeMetaPage, type Meta } from "../storage/bolt/meta.ts";
 import { fallbackMeta } from "../storage/checksum.ts";
@@ -15,8 +12,6 @@ import { Bucket, MetaKey, readRevision } from "../storage/schema.ts";
 import { decodeKeyValue, type KeyValue } from "../wire/generated/codecs/kv.ts";
 
 const COPY_BYTES = 1024 * 1024;
-
-export type RebuildDeps = Omit<ReplayDeps, "source" | "scratchDir">;
 
 /** An open database, and its state. */
 export interface Scratch {
@@ -27,52 +22,23 @@ export interface Scratch {
 
 /** Opens or creates a database for the duration of `use`, which must commit its changes. */
 export function* withBackend<Result>(
-  { disk, clock }: RebuildDeps,
+  deps: OfflineDeps,
   path: string,
   use: (backend: Backend) => Task<Result>,
 ): Task<Result> {
-  // The backend never calls back after a failed commit, so the task races with its failure.
-  let fail = (_: Error): void => {};
-  const failure = waitFor<Result>((resume) => {
-    fail = resume;
-  });
-  const options = { disk, clock, log: silentLogger, path, ...MANUAL_COMMITS };
-  const opening = Backend.openSteps({ ...options, onFatal: (error) => fail(error) });
-  const backend = yield* runInSlices(clock, opening);
-  const closing = finish<void>((resume) => {
-    backend.freeze();
-    backend.close(resume);
-  });
-  return yield* withCleanup(race([failure, use(backend)]), closing);
+  const { backend, run, close } = yield* openOffline(deps, path);
+  return yield* withCleanup(run(use(backend)), close());
 }
 
 /** Like `withBackend`, but also loads the state. */
 export function withScratch<Result>(
-  deps: RebuildDeps,
+  deps: OfflineDeps,
   path: string,
   use: (scratch: Scratch) => Task<Result>,
 ): Task<Result> {
   return withBackend(deps, path, function* (backend) {
     return yield* use({ path, backend, state: yield* loadState(deps, backend) });
   });
-}
-
-/** Loads the state for `applyOffline`. @throws CorruptionError */
-export function* loadState({ clock, random }: RebuildDeps, backend: Backend): Task<State> {
-  // The saved key index does not know the compactions of the replay.
-  backend.setCheckpointId(0);
-  const loader = State.startLoading({
-    ...DEFAULT_STATE_SETTINGS,
-    records: backend,
-    log: silentLogger,
-    serverVersion: ETCD_VERSION,
-    hashKey: randomHashKey(random),
-    isAwaited: () => false,
-    onChanges() {},
-  });
-  yield* runInSlices(clock, loader.load());
-  backend.verifyRecordsChecksum(loader.recordsSum);
-  return loader.state;
 }
 
 export function* commit(backend: Backend): Task {

@@ -2,6 +2,7 @@
 // together. It looks for no other source.
 
 import { runInSlices, type Task } from "../io/task.ts";
+import type { OfflineDeps } from "../server/offline.ts";
 import {
   type Commit,
   type Inspection,
@@ -17,7 +18,7 @@ import type { Access } from "./access.ts";
 import { compareWithLog, countDifferingLastRecords, type Position } from "./compare.ts";
 import type { Losses } from "./losses.ts";
 import { findLogMismatch, findSnapshotMismatch, type Start } from "./rules.ts";
-import { type RebuildDeps, type Scratch, withScratch } from "./scratch.ts";
+import { type Scratch, withScratch } from "./scratch.ts";
 
 export interface RebuildOptions {
   /** The database to create. The caller removes it. */
@@ -68,7 +69,7 @@ export interface RebuildResult extends Rebuilt, Pick<Sources, "walLoss" | "isSna
 
 /** @throws Error if the files do not belong together, or the snapshot is corrupted */
 export function* readSources(
-  deps: RebuildDeps,
+  deps: OfflineDeps,
   inspection: Inspection,
   { snapshotPath, ...options }: RebuildOptions,
 ): Task<Sources> {
@@ -98,7 +99,7 @@ export function* readSources(
 
 /** As at startup, a snapshot that was received but not installed takes the database's place. */
 function* findDatabase(
-  { clock }: RebuildDeps,
+  { clock }: OfflineDeps,
   { disk, database, received }: Inspection,
 ): Task<Pick<Sources, "databasePath" | "database">> {
   if (received !== undefined && (database.isOutdated || database.corruption)) {
@@ -117,7 +118,7 @@ function lastCurrentIndex({ wal }: Inspection, { roots: [root] }: PageScan): num
 
 /** Returns and throws like `checkFitsLog`. */
 function* checkSnapshot(
-  deps: RebuildDeps,
+  deps: OfflineDeps,
   sources: Omit<Sources, "isSnapshotOfLog">,
   snapshot: Commit,
 ): Task<boolean> {
@@ -180,7 +181,7 @@ export function positionOf(
  * @throws Error if it visibly belongs to another WAL
  */
 export function* checkFitsLog(
-  { clock }: RebuildDeps,
+  { clock }: OfflineDeps,
   sources: Pick<Sources, "inspection" | "databasePath">,
   scratch: Scratch,
   file: Position & {
@@ -216,7 +217,7 @@ function mismatchError(
 
 /** Returns the last commit of a database file. @throws Error if it is corrupted */
 export function* verifyFile(
-  { disk, clock }: RebuildDeps,
+  { disk, clock }: OfflineDeps,
   path: string,
   name: string,
 ): Task<Commit> {
@@ -228,7 +229,7 @@ export function* verifyFile(
 }
 
 export function* scanFile(
-  { clock, onProgress }: RebuildDeps,
+  { clock, onProgress }: OfflineDeps,
   { disk, wal }: Inspection,
   path: string,
   isWellFormed: boolean,

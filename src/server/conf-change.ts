@@ -1,5 +1,17 @@
-import { type ConfChange, decodeConfChange } from "../wire/generated/messages/raft.ts";
+import {
+  type ConfChange,
+  type ConfState,
+  decodeConfChange,
+} from "../wire/generated/messages/raft.ts";
 import { ProtoError } from "../wire/protobuf/reader.ts";
+
+export const NO_CONF_STATE: ConfState = {
+  voters: [],
+  learners: [],
+  votersOutgoing: [],
+  learnersNext: [],
+  autoLeave: false,
+};
 
 /**
  * Decodes the ConfChange in a Raft entry. Malformed data yields an empty change, which every member

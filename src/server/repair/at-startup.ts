@@ -16,7 +16,7 @@ import { replaceWal } from "../../storage/wal/replace.ts";
 import { lockWal } from "../../storage/wal/wal.ts";
 import { markOnceReplaceable } from "../auto-join/damaged-member.ts";
 import { IdentityFile } from "../auto-join/identity-file.ts";
-import { NO_CONF_STATE } from "../backup/replayer.ts";
+import { NO_CONF_STATE } from "../conf-change.ts";
 import type { MemberOptions } from "../options.ts";
 import { checkV2Keys } from "../snapshots/v2-data.ts";
 import { type Inspection, inspect } from "./inspect/inspection.ts";
