@@ -49,7 +49,10 @@ import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
 import { COMPRESSED_SUFFIX } from "../../storage/backup/compression.ts";
 import { type DataDir, makeDirectoryDurably } from "../../storage/data-dir.ts";
 import { Records } from "../../storage/local-record-table.ts";
-import type { BackupListResponseInit } from "../../wire/generated/messages/quorate.ts";
+import type {
+  BackupHealth,
+  BackupListResponseInit,
+} from "../../wire/generated/messages/quorate.ts";
 import type { BackupOptions } from "../options.ts";
 import type { EventLog } from "../usage/event-log.ts";
 import type { Archiver } from "./archiver.ts";
@@ -107,7 +110,8 @@ export interface BackupsDeps {
   readonly archiver?:
     | Pick<
         Archiver,
-        "awaitTimeline" | "needsFullBackup" | "prune" | "pruneFormerMembers" | "findMissingSegment"
+        | ("awaitTimeline" | "needsFullBackup" | "prune" | "pruneFormerMembers")
+        | ("findMissingSegment" | "health")
       >
     | undefined;
   readonly events?: Pick<EventLog, "record">;
@@ -179,6 +183,7 @@ export class Backups {
   #stuckReason: string | undefined;
   readonly #prefix: string;
   readonly #startupUnixMs: number;
+  readonly #startedMs: number;
   /** This member's backups from the first listing, and those that it has stored since. */
   #knownNames: KeyedSet<string> | undefined;
   readonly #store: FullBackupStore;
@@ -218,6 +223,7 @@ export class Backups {
     // Export both counters from the start. Prometheus misses an increase if it never scraped the 0.
     for (const result of ["good", "failed"]) this.results.with(result);
     this.#startupUnixMs = deps.clock.wallMs();
+    this.#startedMs = deps.clock.monotonicMs();
     this.#prefix = `${ownerName(deps.clusterId, deps.memberId)}-`;
   }
 
@@ -260,6 +266,23 @@ export class Backups {
   get lostAgoMs(): number {
     const agoMs = Math.ceil(this.#deps.clock.monotonicMs() - this.#lostMs);
     return agoMs < LOSS_REPORT_MS ? Math.max(1, agoMs) : 0;
+  }
+
+  health(): BackupHealth {
+    const { clock, options, archiver } = this.#deps;
+    const ageMs = this.latest === undefined ? -1 : Math.round(1000 * this.ageSeconds);
+    const unprotectedMs = ageMs < 0 ? clock.monotonicMs() - this.#startedMs : ageMs;
+    return {
+      ageMs,
+      lastError: this.lastFailure ?? "",
+      failing: this.isFailing || unprotectedMs > 2 * options.intervalMs + COPY_TIMEOUT_MS,
+      revision: this.latest?.revision ?? 0,
+      keyCount: this.latest?.keyCount ?? 0,
+      archive: archiver?.health(),
+      uncheckedMs: this.uncheckedMs,
+      lostAgoMs: this.lostAgoMs,
+      timeline: this.timeline,
+    };
   }
 
   /** Starts the schedule. The first backup is due immediately, unless a recent one exists. */
