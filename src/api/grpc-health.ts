@@ -1,6 +1,6 @@
 // The grpc.health.v1.Health service (github.com/grpc/grpc/blob/master/doc/health-checking.md). As
 // in etcd, only the empty service name is supported. A member that can respond is SERVING, unless
-// its disk is hung.
+// its disk is hung or its files have been deleted.
 
 import type { DiskHealthSubsystem } from "../server/disk/subsystem.ts";
 import type { MemberStatus } from "../server/member/status.ts";

@@ -15,7 +15,7 @@ const ELECTION_MS = 1000;
 
 /** Records the maximum number of streams closed in one event-loop iteration. */
 class Harness extends ManualClock {
-  readonly status = { hasLeader: true, isDisputed: false };
+  readonly status = { hasLeader: true, isDisputed: false, areFilesDeleted: false };
   readonly errors: RpcError[] = [];
   canceledCount = 0;
   maxPerIteration = 0;

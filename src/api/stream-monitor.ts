@@ -4,14 +4,15 @@
 // - A watcher that receives no events cannot distinguish an idle cluster from a partitioned member.
 //   If its client requires a leader (metadata `hasleader: true`), the stream is therefore closed
 //   after three election timeouts without a leader.
-// - A stream that returns keys is closed while the member's data is disputed.
+// - A stream that returns keys is closed while the member's data is disputed, or once its
+//   files have been deleted.
 
 import type { Steps } from "../base/job.ts";
 import type { Clock } from "../io/io.ts";
 import { runJob, sleep, type Task, type TaskScope } from "../io/task.ts";
 import type { MemberStatus } from "../server/member/status.ts";
 import type { MemberOptions } from "../server/options.ts";
-import { DISPUTED_ERROR } from "../server/replication/internal-error.ts";
+import { DISPUTED_ERROR, FILES_DELETED_ERROR } from "../server/replication/internal-error.ts";
 import { Errors } from "../wire/errors.ts";
 import type { MethodPolicy } from "../wire/method-policy.ts";
 import type { StreamCall } from "../wire/rpc.ts";
@@ -29,7 +30,7 @@ export interface StreamMonitorDeps {
   readonly clock: Clock;
   readonly tasks: TaskScope;
   readonly options: Pick<MemberOptions, "electionMs">;
-  readonly status: Pick<MemberStatus, "hasLeader" | "isDisputed">;
+  readonly status: Pick<MemberStatus, "hasLeader" | "isDisputed" | "areFilesDeleted">;
 }
 
 export interface Cancelable {
@@ -100,7 +101,9 @@ export class StreamMonitor {
   }
 
   #errorFor(stream: MonitoredStream, isLeaderLost: boolean): RpcError | null {
-    if (stream.needsUndisputedKeys && this.#deps.status.isDisputed) return DISPUTED_ERROR;
+    const { status } = this.#deps;
+    if (stream.needsUndisputedKeys && status.isDisputed) return DISPUTED_ERROR;
+    if (stream.needsUndisputedKeys && status.areFilesDeleted) return FILES_DELETED_ERROR;
     return stream.needsLeader && isLeaderLost ? Errors.NoLeader : null;
   }
 }

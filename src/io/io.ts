@@ -165,6 +165,8 @@ export interface File {
   isExclusive(): boolean;
   /** Returns false if `path` is known to lead to another file, or to none. Never throws. */
   isAt(path: string): boolean;
+  /** Returns true if the file system reports that the file has no name left. Never throws. */
+  isUnlinked(): boolean;
   /**
    * Returns true if the file is known to be open through another descriptor, for example in `cp`.
    * Only Linux reports this, and not on network file systems.

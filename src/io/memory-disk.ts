@@ -185,6 +185,10 @@ class MemoryFile implements File {
     return true;
   }
 
+  isUnlinked(): boolean {
+    return false;
+  }
+
   isExclusive(): boolean {
     return true;
   }

@@ -374,6 +374,14 @@ class NodeFile extends FileReader implements File {
     }
   }
 
+  isUnlinked(): boolean {
+    try {
+      return fs.fstatSync(this.#descriptor).nlink === 0;
+    } catch {
+      return false;
+    }
+  }
+
   isExclusive(): boolean {
     return withFileError("stat", this.path, () => isExclusive(this.#descriptor, 1));
   }

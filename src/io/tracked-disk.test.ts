@@ -35,6 +35,26 @@ test("release closes a file after its I/O, and its owner can no longer use it", 
   assert.throws(() => disk.open(path, { mode: "read" }), /has stopped/);
 });
 
+test("a file counts as deleted only if another program has removed its last name", (t) => {
+  const root = temporaryDirectory("deleted", t);
+  const path = join(root, "db");
+  const disk = new TrackedDisk(new NodeDisk());
+  t.after(() => disk.release());
+  const create = (name: string) => disk.open(join(root, name), { mode: "create" });
+  create("db");
+  disk.remove(path);
+  assert.ok(!disk.wasDeleted(path), "removed by its owner");
+  create("db");
+  create("copy");
+  disk.rename(join(root, "copy"), path);
+  assert.ok(!disk.wasDeleted(path), "replaced by its owner");
+  renameSync(path, `${path}.moved`);
+  assert.ok(!disk.wasDeleted(path), "moved");
+  writeFileSync(path, "another file");
+  renameSync(path, `${path}.moved`);
+  assert.ok(disk.wasDeleted(path));
+});
+
 test("a guarded disk changes nothing in a directory that has taken the place of its own", (t) => {
   const parent = temporaryDirectory("guard", t);
   const root = join(parent, "member");

@@ -53,6 +53,17 @@ export class TrackedDisk implements Disk {
   }
 
   /**
+   * Reports whether the open file that this disk has left at `path` has lost its last name, which
+   * only another program can cause. Some file systems always report a link count of 0, so the path
+   * must confirm it.
+   */
+  wasDeleted(path: string): boolean {
+    return [...this.#files].some(
+      ({ file, lastPath }) => lastPath === path && file.isUnlinked() && !file.isAt(path),
+    );
+  }
+
+  /**
    * Until `unguard`, rejects all changes under `root` while `directory` leads to another directory
    * than it does now. A missing directory does not count, because it has nothing to lose.
    */
@@ -140,11 +151,18 @@ export class TrackedDisk implements Disk {
   rename(from: string, to: string): void {
     for (const path of [from, to]) this.#checkOwn("rename", path);
     this.#disk.rename(from, to);
+    this.#changePath(to, undefined);
+    this.#changePath(from, to);
   }
 
   remove(path: string): void {
     this.#checkOwn("remove", path);
     this.#disk.remove(path);
+    this.#changePath(path, undefined);
+  }
+
+  #changePath(from: string, to: string | undefined): void {
+    for (const file of this.#files) if (file.lastPath === from) file.lastPath = to;
   }
 
   syncDirectory(directory: string, done?: Done): void {
@@ -167,6 +185,8 @@ export class TrackedDisk implements Disk {
  */
 class OpenFile {
   readonly file: File;
+  /** Follows the disk's own renames. Undefined once the disk has removed or replaced the file. */
+  lastPath: string | undefined;
   readonly #close: () => void;
   #inFlight = 0;
   /** Defined once `release` has been called. */
@@ -176,6 +196,7 @@ class OpenFile {
 
   constructor(file: File, { writes, reads }: DirectoryActivity, onClosed: () => void) {
     this.file = file;
+    this.lastPath = file.path;
     // oxlint-disable-next-line typescript/unbound-method -- each is called with `file` below
     const { write, sync, truncateGradually, prefetch, close } = file;
     this.#close = () => {
@@ -264,6 +285,7 @@ function disable(file: File): void {
     reserve: fail,
     allocatedBytes: fail,
     isAt: () => true,
+    isUnlinked: () => false,
     isExclusive: fail,
     isOpenElsewhere: fail,
     tryLock: fail,

@@ -144,7 +144,7 @@ export const PROBLEMS: Readonly<Record<ProblemCode, ProblemType>> = {
   /** The cluster has two voters, and needs both. */
   "no-fault-tolerance": risk(["WARNING"], "no-fault-tolerance"),
   /** The database or the WAL of a running member has been deleted, moved or replaced. */
-  "files-deleted": risk(["CRITICAL"], "unsafe-restart", ["task-failing"]),
+  "files-deleted": risk(["CRITICAL"], "unsafe-restart", [...outage, "no-leader", "task-failing"]),
   /** A background task has failed 3 times in a row, or is long overdue. */
   "task-failing": risk(["WARNING"], "task-failing"),
   /** A member that has peers is running with `--force-new-cluster`. */

@@ -254,6 +254,11 @@ export class SimDisk implements Disk {
     return this.#find(path) === node;
   }
 
+  hasName(node: SimNode, under: SimNode = this.#root): boolean {
+    if (under.kind === "file") return under === node;
+    return under === node || [...under.entries.values()].some((child) => this.hasName(node, child));
+  }
+
   isDirectory(path: string): boolean {
     return this.#find(path)?.kind === "directory";
   }
@@ -602,6 +607,10 @@ export class SimFile implements File {
 
   isAt(path: string): boolean {
     return this.#disk.leadsTo(path, this.#node);
+  }
+
+  isUnlinked(): boolean {
+    return !this.#disk.hasName(this.#node);
   }
 
   isExclusive(): boolean {

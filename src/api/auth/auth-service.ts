@@ -113,7 +113,8 @@ export function authMethods(member: AuthBackend): [string, Method][] {
 
 function logIn({ auth, reads }: AuthBackend, held: HeldRequest<Login>): void {
   const ready = (): void => auth.logIn(held);
-  if (reads.readyOrWait({ ready, fail: (error) => held.take()?.call.fail(error) })) ready();
+  if (auth.logsInLocally) ready();
+  else if (reads.readyOrWait({ ready, fail: (error) => held.take()?.call.fail(error) })) ready();
 }
 
 /** Returns a method that lists all names in database (UTF-8 byte) order. */

@@ -7,7 +7,11 @@ import { Counter, Family, Gauge } from "../../base/metrics.ts";
 import { HUNG_ERROR } from "../../server/admission/admission.ts";
 import type { DiskHealthSubsystem } from "../../server/disk/subsystem.ts";
 import type { MemberStatus } from "../../server/member/status.ts";
-import { DISPUTED_ERROR, QUARANTINED_ERROR } from "../../server/replication/internal-error.ts";
+import {
+  DISPUTED_ERROR,
+  FILES_DELETED_ERROR,
+  QUARANTINED_ERROR,
+} from "../../server/replication/internal-error.ts";
 import type { ReadBarrier } from "../../server/replication/reads.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import type { HttpRequest, HttpResponse } from "../../wire/rpc.ts";
@@ -18,7 +22,7 @@ import { alarmName } from "../common/alarm-name.ts";
 interface HealthSource {
   readonly status: Pick<
     MemberStatus,
-    "alarms" | "hasLeader" | "isLearner" | "isQuarantined" | "isDisputed"
+    "alarms" | "hasLeader" | "isLearner" | "isQuarantined" | "isDisputed" | "areFilesDeleted"
   >;
   readonly reads: Pick<ReadBarrier, "readyOrWait">;
   readonly diskHealth: Pick<DiskHealthSubsystem, "failsHealthChecks" | "subscribe">;
@@ -144,14 +148,16 @@ function checkRead(member: HealthSource, isLinearizable: boolean): Promise<strin
   // A serializable read needs only local state, so a member that responds at all can serve one.
   if (!isLinearizable) return Promise.resolve(null);
   if (member.status.isQuarantined) return Promise.resolve(QUARANTINED_ERROR.message);
-  if (member.diskHealth.failsHealthChecks) return Promise.resolve(HUNG_ERROR.message);
+  const diskError = () =>
+    (member.status.areFilesDeleted ? FILES_DELETED_ERROR : HUNG_ERROR).message;
+  if (member.diskHealth.failsHealthChecks) return Promise.resolve(diskError());
   return new Promise((resolve) => {
     const finish = (reason: string | null): void => {
       unsubscribe();
       resolve(reason);
     };
     // The read would wait for as long as the disk is hung.
-    const unsubscribe = member.diskHealth.subscribe(() => finish(HUNG_ERROR.message));
+    const unsubscribe = member.diskHealth.subscribe(() => finish(diskError()));
     const waiter = {
       ready: () => finish(null),
       fail: (error: RpcError) => finish(error.message),

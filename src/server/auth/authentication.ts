@@ -25,6 +25,7 @@ import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { Caller, UnaryCall } from "../../wire/rpc.ts";
 import { RpcError, RpcFailure } from "../../wire/status.ts";
 import { type AuthOptions, DEFAULT_AUTH } from "../options.ts";
+import { FILES_DELETED_ERROR } from "../replication/internal-error.ts";
 import type { Waiter } from "../replication/proposals.ts";
 import { identify } from "../usage/client-identity.ts";
 import type { HeldRequest } from "./held-request.ts";
@@ -94,6 +95,7 @@ interface AuthenticationDeps {
   readonly lockouts: Omit<Lockouts, "list">;
   /** Returns the versions that the peers are known to run, such as "3.5.1". */
   readonly peerVersions: () => readonly string[];
+  readonly areFilesDeleted: () => boolean;
   /** Called when a user has lost permissions. */
   readonly onPermissionsReduced: () => void;
 }
@@ -128,6 +130,15 @@ export class Authentication implements AuthStoreListener {
   /** True when authentication is enabled and calls need a user. */
   get isEnabled(): boolean {
     return this.#deps.state.authStore.isEnabled;
+  }
+
+  /**
+   * True if this member has left Raft because its files were deleted. It then logs in root users by
+   * itself, so that they can save a snapshot. It rejects others, because it no longer learns of
+   * changes to their passwords and permissions.
+   */
+  get logsInLocally(): boolean {
+    return this.#deps.areFilesDeleted();
   }
 
   /** True if the calls that legacy-access.ts lists need no login. */
@@ -315,25 +326,31 @@ export class Authentication implements AuthStoreListener {
     const fail = (error: RpcError): void => held.take()?.call.fail(error);
     const verifiedHash = this.#storedPasswordHash(name);
     const simpleToken = this.#options.tokens === "simple" ? this.#randomLetters() : "";
-    const body = encodeInternalAuthenticateRequest({ name, simpleToken });
-    admission.writeInternal(RequestField.Authenticate, body, {
-      settle: ({ error: rejection, index, revision }) => {
-        const authInfo = { username: name, authRevision: state.authStore.revision };
-        if (rejection !== null) fail(rejection);
-        else if (this.#storedPasswordHash(name) !== verifiedHash) {
-          if (attempt === MAX_LOGIN_ATTEMPTS) fail(Errors.AuthFailed);
+    const respond = (index: number, revision: number): void => {
+      const isEarly = this.#deps.peerVersions().some((version) => EARLY_35.test(version));
+      const authInfo = { username: name, authRevision: state.authStore.revision };
+      const token =
+        simpleToken === ""
+          ? (this.#jwt?.issue(authInfo, clock.wallMs()) ?? "")
+          : simpleTokenText(simpleToken, isEarly ? index + 1 : index);
+      if (token instanceof RpcError) fail(token);
+      else held.take()?.respond(token, revision);
+    };
+    if (!this.logsInLocally) {
+      const body = encodeInternalAuthenticateRequest({ name, simpleToken });
+      admission.writeInternal(RequestField.Authenticate, body, {
+        settle: ({ error: rejection, index, revision }) => {
+          if (rejection !== null) fail(rejection);
+          else if (this.#storedPasswordHash(name) === verifiedHash) respond(index, revision);
+          else if (attempt === MAX_LOGIN_ATTEMPTS) fail(Errors.AuthFailed);
           else this.logIn(held, attempt + 1);
-        } else if (simpleToken !== "") {
-          const isEarly = this.#deps.peerVersions().some((version) => EARLY_35.test(version));
-          held.take()?.respond(simpleTokenText(simpleToken, isEarly ? index + 1 : index), revision);
-        } else {
-          const token = this.#jwt?.issue(authInfo, clock.wallMs()) ?? "";
-          if (token instanceof RpcError) fail(token);
-          else held.take()?.respond(token, revision);
-        }
-      },
-      fail,
-    });
+        },
+        fail,
+      });
+    } else if (state.authStore.isRoot(name)) {
+      this.loggedIn(name, simpleTokenText(simpleToken, state.appliedIndex));
+      respond(state.appliedIndex, state.mvcc.currentRevision);
+    } else fail(FILES_DELETED_ERROR);
   }
 
   /**

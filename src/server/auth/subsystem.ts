@@ -17,11 +17,12 @@ interface AuthSubsystemDeps {
   readonly writer: { writeInternal(field: number, request: Uint8Array, waiter: Waiter): void };
   readonly hasher: PasswordHasher | undefined;
   readonly peerVersions: () => readonly string[];
+  readonly areFilesDeleted: () => boolean;
 }
 
 export function createAuth(
   core: MemberCore,
-  { writer, hasher, peerVersions }: AuthSubsystemDeps,
+  { writer, hasher, peerVersions, areFilesDeleted }: AuthSubsystemDeps,
 ): AuthSubsystem {
   const reauthorizer = new Reauthorizer(core);
   const lockouts = new Lockouts(core.clock);
@@ -30,6 +31,7 @@ export function createAuth(
     admission: writer,
     hasher,
     peerVersions,
+    areFilesDeleted,
     lockouts,
     onPermissionsReduced: () => reauthorizer.recheckAll(),
   });

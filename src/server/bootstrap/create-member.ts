@@ -146,6 +146,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     writer,
     hasher: deps.hasher,
     peerVersions: () => peers.versions,
+    areFilesDeleted: (): boolean => status.areFilesDeleted,
   });
   const localReport = (): MemberReport => health.reporter.localReport();
   const cluster: ClusterSubsystem = createCluster(core, {
@@ -164,7 +165,12 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     },
   });
   const { peerStatus } = cluster;
-  const diskHealth = createDiskHealth(core, { cluster, writer, events });
+  const diskHealth = createDiskHealth(core, {
+    cluster,
+    writer,
+    events,
+    leaveRaft: () => peers.leaveRaft(),
+  });
   const placement: LeaderPlacement = new LeaderPlacement({
     ...core,
     diskHealth,

@@ -1,7 +1,8 @@
 // Builds the detection of a bad disk, and the responses to it:
 //
-//   hung (disk-hang.ts)     ─► move the clients (client-shedding.ts) and leadership
-//   slow (disk-latency.ts)   ─► move leadership (leader/placement.ts)
+//   hung (disk-hang.ts)          ─► move the clients (client-shedding.ts) and leadership
+//   slow (disk-latency.ts)       ─► move leadership (leader/placement.ts)
+//   deleted (deleted-files.ts)   ─► leave Raft
 
 import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
 import type { InternalWriter } from "../admission/internal-write.ts";
@@ -9,17 +10,19 @@ import type { ClusterSubsystem } from "../cluster/subsystem.ts";
 import type { MemberCore } from "../core.ts";
 import type { EventLog } from "../usage/event-log.ts";
 import { ClientShedding } from "./client-shedding.ts";
+import { DeletedFiles } from "./deleted-files.ts";
 import { DiskHang } from "./disk-hang.ts";
 import { DiskLatency } from "./disk-latency.ts";
 
 export interface DiskHealthSubsystem {
   readonly hang: DiskHang;
   readonly shedding: Pick<ClientShedding, "isActive" | "sheds">;
-  /** True while the disk is hung, or the member is still shedding its clients. */
+  readonly files: Pick<DeletedFiles, "areDeleted" | "areMissing">;
+  /** True if the files are deleted, the disk is hung, or the member is still shedding clients. */
   readonly failsHealthChecks: boolean;
   /**
-   * Calls `listener` after each change of `hang.isHung` or `shedding.isActive`, until the
-   * returned function is called.
+   * Calls `listener` after each change of `hang.isHung`, `shedding.isActive` or `files.areDeleted`,
+   * until the returned function is called.
    */
   subscribe(listener: () => void): () => void;
   /** Updates the measurements. Called on every tick, even in quarantine. */
@@ -36,6 +39,7 @@ interface DiskHealthSubsystemDeps {
   readonly cluster: Pick<ClusterSubsystem, "peerStatus">;
   readonly writer: InternalWriter;
   readonly events: Pick<EventLog, "record">;
+  readonly leaveRaft: () => void;
 }
 
 export function createDiskHealth(
@@ -59,11 +63,17 @@ export function createDiskHealth(
     diskHang,
     onChange,
   });
+  const onDeleted = (): void => {
+    deps.leaveRaft();
+    onChange();
+  };
+  const files = new DeletedFiles({ ...core, diskHang, onDeleted });
   return {
     hang: diskHang,
     shedding,
+    files,
     get failsHealthChecks() {
-      return diskHang.isHung || shedding.isActive;
+      return diskHang.isHung || shedding.isActive || files.areDeleted;
     },
     subscribe(listener) {
       listeners.add(listener);
@@ -72,6 +82,7 @@ export function createDiskHealth(
     measure() {
       diskLatency.tick();
       diskHang.tick();
+      files.tick();
     },
     respond: () => shedding.tick(),
     report: () => ({

@@ -55,7 +55,6 @@ import {
   STATUS_TIMEOUT_MS,
 } from "../cluster/peer-status.ts";
 import { fetchVersions, needsFullStop } from "../cluster/version-monitor.ts";
-import type { MemberCore } from "../core.ts";
 import type { DiskHealthSubsystem } from "../disk/subsystem.ts";
 import type { ComparisonResult } from "../integrity/consistency-check.ts";
 import type { IntegritySubsystem } from "../integrity/subsystem.ts";
@@ -108,7 +107,7 @@ interface BackupStatus {
 /** What the report covers. A subsystem's `report` returns its fields of `MemberReport`. */
 export interface HealthSources {
   readonly admission: Pick<AdmissionSubsystem, "report" | "prefixQuotas" | "memory" | "budget">;
-  readonly diskHealth: Pick<DiskHealthSubsystem, "report" | "hang">;
+  readonly diskHealth: Pick<DiskHealthSubsystem, "report" | "hang" | "files">;
   readonly placement: {
     report(): Pick<MemberReport, "leaderPriority" | "gaveUpLeadership" | "failedAsLeaderAgeMs">;
   };
@@ -129,7 +128,7 @@ export interface HealthSources {
   readonly evictedData: Pick<EvictedData, "list"> | undefined;
 }
 
-interface HealthDeps extends HealthSources, Pick<MemberCore, "disk" | "dataDir" | "wal"> {
+interface HealthDeps extends HealthSources {
   readonly clock: Clock;
   readonly tasks: TaskScope;
   readonly log: Logger;
@@ -350,7 +349,7 @@ export class Health {
       notReplicatingTo: this.#deps.followerLag.notReplicatingTo(),
       exitReason: this.#deps.events.exitReason,
       failingTasks: failingTasks(this.#deps),
-      filesDeleted: this.#areFilesDeleted(),
+      filesDeleted: this.#areFilesMissing(),
       starvedPercent: Math.floor(100 * this.#deps.starvation.starvedRatio),
       backup: this.backup(),
       evictedDataPaths: this.#evictedDataPaths(),
@@ -437,14 +436,12 @@ export class Health {
     };
   }
 
-  /** Writes to a deleted file keep succeeding, so no error would reveal it. */
-  #areFilesDeleted(): boolean {
-    const { disk, dataDir, wal, tasks, diskHealth, integrity } = this.#deps;
+  #areFilesMissing(): boolean {
+    const { tasks, diskHealth, integrity } = this.#deps;
+    if (diskHealth.files.areDeleted) return true;
     // A shutdown closes the files, and a quarantine sets the database aside.
     if (tasks.isCanceled || integrity.quarantine.phase !== undefined) return false;
-    if (diskHealth.hang.isSuspected) return false;
-    const segmentPath = `${wal.directory}/${wal.segments.at(-1)!.name}`;
-    return !disk.hasOpen(dataDir.databasePath) || !disk.hasOpen(segmentPath);
+    return diskHealth.files.areMissing;
   }
 
   #evictedDataPaths(): string[] {

@@ -63,7 +63,7 @@ export function deletedFileProblems({ reporting }: Cluster): KnownProblem[] {
         memberId: member.id,
         summary: `${name}'s database or WAL has been deleted, moved or replaced`,
         details: [
-          `${name} is still serving from its open files, but it would not find them after a restart, and may exit at any time.`,
+          `${name} still has the files open, but would not find them after a restart. Unless they were only moved, it has stopped storing writes and voting.`,
           'Do not restart it. Run "etcdctl snapshot save" against it now, and then follow the runbook.',
         ],
       });

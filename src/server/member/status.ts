@@ -8,6 +8,7 @@ import type { RpcError } from "../../wire/status.ts";
 import type { DiskHealthSubsystem } from "../disk/subsystem.ts";
 import type { ConsistencyCheck } from "../integrity/consistency-check.ts";
 import type { Quarantine } from "../integrity/quarantine.ts";
+import { FILES_DELETED_ERROR } from "../replication/internal-error.ts";
 
 /** A live view of a member's role and progress. */
 export class MemberStatus {
@@ -60,6 +61,15 @@ export class MemberStatus {
     return this.#diskHealth.shedding.isActive;
   }
 
+  /** True if this member has left Raft because its files were deleted. */
+  get areFilesDeleted(): boolean {
+    return this.#diskHealth.files.areDeleted;
+  }
+
+  get hasPeers(): boolean {
+    return this.#state.members.all().length > 1;
+  }
+
   get isLeader(): boolean {
     return this.#raft.isLeader;
   }
@@ -77,8 +87,9 @@ export class MemberStatus {
     return this.#raft.isLearner;
   }
 
-  /** The error for a request that only voters serve. Null if this member is a voter. */
+  /** The error for a request that only voters serve. Null if this member acts as a voter. */
   get learnerRejection(): RpcError | null {
+    if (this.areFilesDeleted) return FILES_DELETED_ERROR;
     if (!this.isLearner) return null;
     return this.hasOldClients ? LEARNER_UNAVAILABLE : Errors.NotSupportedForLearner;
   }

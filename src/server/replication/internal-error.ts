@@ -26,6 +26,11 @@ export const QUARANTINED_ERROR: RpcError = new RpcError(
   "etcdserver: member is quarantined because its database is corrupted",
 );
 
+export const FILES_DELETED_ERROR: RpcError = new RpcError(
+  Code.Unavailable,
+  'etcdserver: the data files of this member have been deleted; run "etcdctl snapshot save" against it before you stop it',
+);
+
 export const DISPUTED_ERROR: RpcError = new RpcError(
   Code.Unavailable,
   'etcdserver: members have different data, and no majority confirms this one; see "etcdctl status"',

@@ -369,10 +369,16 @@ export class Peers implements PeerHandlers {
   onRemoved(): void {
     if (this.#isStopped) return;
     this.#isStopped = true;
+    this.leaveRaft();
+    this.#deps.onRemoved();
+  }
+
+  /** Stops leading, voting and acknowledging entries, until the process exits. */
+  leaveRaft(): void {
+    this.isParticipating = false;
     this.#raft.resign();
     this.#raft.stepDown();
     this.#deps.wake();
-    this.#deps.onRemoved();
   }
 
   onRequest(request: PeerRequest, respond: (response: PeerResponse) => void): void {

@@ -167,11 +167,11 @@ test("the only member is approved only with --allow-single", async () => {
 test("a voter whose files are gone does not count, and must not stop if it is the only one", async () => {
   for (const path of ["/data", "/data/member/wal", "/data/member/snap/db"]) {
     const cluster = TestCluster.started({ size: 3 });
-    cluster.diskOf(2).remove(path);
+    cluster.diskOf(2).rename(path, "/moved");
     assert.match((await okToStop(cluster, ["m1"])).out, /^NOT OK.*m2: files deleted/);
     assert.equal((await okToStop(cluster, ["m2"])).code, 0);
   }
   const single = TestCluster.started({ size: 1 });
-  single.diskOf(1).remove("/data");
+  single.diskOf(1).rename("/data", "/moved");
   assert.match((await okToStop(single, ["m1", "--allow-single"])).out, /^NOT OK.*deleted/);
 });
