@@ -101,10 +101,12 @@ export interface FileIdentity {
 
 interface StoredTimelineClaim {
   readonly timeline: string;
-  /** Identifies `member/`. */
-  readonly directory: FileIdentity | undefined;
-  /** The highest number that the member has used for a directory of segments in this timeline. */
-  readonly archiveNumber: number;
+  /** The names of the latest claims that this data directory has made, oldest first. */
+  readonly claims?: readonly string[];
+  /** Set once another writer has been seen in this timeline. */
+  readonly isClosed?: true;
+  readonly directory?: FileIdentity | undefined;
+  readonly archiveNumber?: number;
 }
 
 export type PeerKind = "etcd" | "quorate" | "quorate-without-auto-maintenance";
