@@ -744,6 +744,15 @@ class MonitoringSection {
     [],
     "Additional URLs to listen on for /metrics, /health, /livez and /readyz.",
   );
+  readonly metricsShowNames: ServerFlag<boolean> = quorateOnly(
+    flag(
+      "metrics-show-names",
+      bool,
+      false,
+      "Label metrics with key prefixes, client identities and file paths. Anyone who can scrape " +
+        "/metrics sees them, even with authentication enabled.",
+    ),
+  );
 }
 
 class TracingFlags {
@@ -1069,6 +1078,15 @@ class SecuritySection {
       "Web console at /console: 'off', 'read' or 'write'. With authentication enabled, 'read' " +
         "and 'write' are equivalent: users have their usual permissions. Without authentication, " +
         "'read' is read-only and 'write' allows changes from localhost.",
+    ),
+  );
+  readonly consoleCertLogin: ServerFlag<boolean> = quorateOnly(
+    flag(
+      "console-cert-login",
+      bool,
+      false,
+      "Let a browser log in to the console as the user in its client certificate. Do not set this " +
+        "if a reverse proxy has a user's certificate, because its clients could act as that user.",
     ),
   );
 }

@@ -208,13 +208,7 @@ export class ClientPorts {
       ...grpcServerMetrics(grpcMetrics),
       ...clientLimitMetrics(member.rateLimiter),
     ]);
-    // The metrics port omits key and client names if auth is enabled, or if the client port
-    // requires a certificate but the metrics port does not. A member that is joining may not
-    // know yet that auth has been enabled.
-    const metricsPortSkipsCertAuth =
-      config.tls.clientCertAuth && !config.listenMetricsUrls.every(isSecure);
-    const includeNames = (): boolean =>
-      !metricsPortSkipsCertAuth && !member.auth.isEnabled && !member.status.isJoining;
+    const includeNames = config.metricsShowNames;
     this.#metricsPortHandler = metricsHttpHandler(clock, api.health, this.#metrics, includeNames);
     // The console needs the JSON gateway.
     const consolePage = config.enableGrpcGateway ? consoleHandler(config.console) : undefined;
@@ -224,6 +218,7 @@ export class ClientPorts {
       member,
       health: api.health,
       metrics: this.#metrics,
+      includeNames,
       extraHandler,
       processInfo: processInfo(),
       hasGateway: config.enableGrpcGateway,
@@ -234,8 +229,14 @@ export class ClientPorts {
     const usesCommonNameAuth = (): boolean =>
       tls.clientCertAuth && enableGrpcGateway && member.auth.isEnabled;
     const ownHostnames = config.advertiseClientUrls.map(({ hostname }) => hostname);
-    const hasConsole = consolePage !== undefined;
-    const access = { cors, hostWhitelist, ownHostnames, usesCommonNameAuth, hasConsole };
+    const allowsCertificateLogin = consolePage !== undefined && config.consoleCertLogin;
+    const access = {
+      cors,
+      hostWhitelist,
+      ownHostnames,
+      usesCommonNameAuth,
+      allowsCertificateLogin,
+    };
     const audit = this.#audit;
     const audited = audit === undefined ? api.methods : withAudit(api.methods, audit, member.auth);
     const methods = tracing === undefined ? audited : tracing.trace(audited);

@@ -67,9 +67,11 @@ function redirect(location: string): HttpResponse {
   return { status: 307, headers: [["Location", location]], body: "" };
 }
 
-/** Reports whether the client is on this host. Requests forwarded by a local proxy do not count. */
-function isLocalRequest({ remoteAddress, header }: HttpRequest): boolean {
-  if (header("forwarded") !== undefined || header("x-forwarded-for") !== undefined) return false;
+/**
+ * Reports whether the connection comes from this host, which includes a reverse proxy's. This only
+ * guards against accidents, because without authentication the gateway accepts anyone's writes.
+ */
+function isLocalRequest({ remoteAddress }: HttpRequest): boolean {
   // "@" is the address of a client on a Unix socket.
   return /^(?:127\.|\[::1\]:|@)/.test(remoteAddress);
 }

@@ -23,7 +23,7 @@ import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { CertificateAuthority } from "../support/net/authority.ts";
 import { freePorts } from "../support/ports.ts";
 import { CLIENT_NAME, ProcessCluster } from "../support/process-cluster.ts";
-import { atIntervals, until } from "../support/until.ts";
+import { atIntervals, eventually, until } from "../support/until.ts";
 import {
   type Browser,
   checkAccessibility,
@@ -470,6 +470,13 @@ async function certificateLogin(browser: Browser): Promise<void> {
     const clientCertificates = [{ origin: endpoint, certPath, keyPath }];
     const page = await browser.newPage({ clientCertificates, ignoreHTTPSErrors: true });
     page.setDefaultTimeout(TIMEOUT_MS);
+    await page.goto(`${endpoint}/console`);
+    await page.getByText("--console-cert-login").waitFor();
+    await checkAccessibility(page);
+    await page.goto("about:blank");
+    await cluster.members[0]!.stop("SIGTERM");
+    cluster.members[0]!.start(["--console-cert-login"]);
+    await eventually(() => client.kv.range({ key: Buffer.from("x") }));
     await page.goto(`${endpoint}/console#/events`);
     await page.getByText("Member started").waitFor();
     await page.getByText("Switch user (root)").click();

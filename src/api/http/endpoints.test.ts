@@ -20,12 +20,13 @@ function fetchPath(
   query = "",
   method = "GET",
   member: Member = idleMember,
-  mayBeDnsRebinding = false,
+  { mayBeDnsRebinding = false, includeNames = false } = {},
 ): HttpResponse {
   const handler = clientHttpHandler({
     clock: member.clock,
     hasGateway: true,
     metrics: usageMetrics(member),
+    includeNames,
     member,
     health,
     processInfo: undefined as never,
@@ -64,35 +65,31 @@ test("/debug/vars only accepts GET", () => {
 });
 
 /** Returns the body of /metrics, which is rendered asynchronously. */
-async function scrape(member: Member): Promise<string> {
-  return String((await fetchPath("/metrics", "", "GET", member)).body);
+async function scrape(member: Member, options = {}): Promise<string> {
+  return String((await fetchPath("/metrics", "", "GET", member, options)).body);
 }
 
-test("metrics omit key and client names with authentication or possible DNS rebinding", async () => {
+test("metrics show key and client names only on request, and never to DNS rebinding", async () => {
   const request = encodePutRequest({ key: Buffer.from("api/x"), value: Buffer.from("1") });
   const open = startSingleMember();
   open.call(Paths.KV.Put, request);
   open.world.runFor(1000);
-  const all = await scrape(open.member);
-  assert.match(all, /^quorate_prefix_keys\{prefix="api\/"\} 1$/m);
-  assert.match(all, /^quorate_client_writes_total\{[^}]*address="(?!\(other)[^}]*\} 1$/m);
-  const rebindingResponse = await fetchPath(
-    "/metrics",
-    "",
-    "GET",
-    open.member,
-    /* mayBeDnsRebinding */ true,
-  );
-  assert.doesNotMatch(String(rebindingResponse.body), /api|address="(?!\(names hidden)/);
-  const authMember = startMemberWithAuth();
-  authMember.mustCall("ann", Paths.KV.Put, request);
-  const redacted = await scrape(authMember.served.member);
-  assert.match(redacted, /^quorate_prefix_keys\{prefix="\(names hidden\)"\} 1$/m);
-  assert.doesNotMatch(redacted, /api|address="(?!\(names hidden)/);
+  const withAuth = startMemberWithAuth();
+  withAuth.mustCall("ann", Paths.KV.Put, request);
+  for (const member of [open.member, withAuth.served.member]) {
+    const all = await scrape(member, { includeNames: true });
+    assert.match(all, /^quorate_prefix_keys\{prefix="api\/"\} 1$/m);
+    assert.match(all, /^quorate_client_writes_total\{[^}]*address="(?!\()[^}]*\} \d+$/m);
+    for (const options of [{}, { includeNames: true, mayBeDnsRebinding: true }]) {
+      const redacted = await scrape(member, options);
+      assert.match(redacted, /^quorate_prefix_keys\{prefix="\(names hidden\)"\} 1$/m);
+      assert.doesNotMatch(redacted, /api|address="(?!\(names hidden)/);
+    }
+  }
 });
 
-test("every dashboard panel whose names can be hidden explains why", async () => {
-  const redacted = await scrape(startMemberWithAuth().served.member);
+test("every dashboard panel whose names can be hidden says how to show them", async () => {
+  const redacted = await scrape(idleMember);
   const hidden = [...redacted.matchAll(/^(\w+)\{.*\(names hidden\)/gm)].map(([, name]) => name!);
   const dashboard = readFileSync(join(findRoot(), "deploy", "dashboard.json"), "utf8");
   const panels: { description: string }[] = JSON.parse(dashboard).panels;
@@ -101,7 +98,7 @@ test("every dashboard panel whose names can be hidden explains why", async () =>
   );
   assert.notEqual(affected.length, 0);
   for (const { description } of affected)
-    assert.match(description, /\(names hidden\).*authentication/);
+    assert.match(description, /\(names hidden\).*--metrics-show-names/);
 });
 
 test("/metrics is rendered in slices, and waiting requests share one rendering", async () => {

@@ -34,15 +34,14 @@ export function clientHttpHandler(deps: {
   readonly member: EndpointSource;
   readonly health: HealthChecks;
   readonly metrics: readonly Metric[];
+  readonly includeNames: boolean;
   readonly processInfo: ProcessInfo;
   readonly hasGateway: boolean;
   /** Handles additional paths, such as /debug/pprof/. */
   readonly extraHandler?: HttpHandler | undefined;
 }): HttpHandler {
   const { clock, member } = deps;
-  // With authentication enabled, only administrators may see the names of keys and clients, so
-  // /metrics then omits those names.
-  const serveMetrics = metricsEndpoint(clock, deps.metrics, () => !member.auth.isEnabled);
+  const serveMetrics = metricsEndpoint(clock, deps.metrics, deps.includeNames);
   return (request) => {
     const path = cleanPath(request.path);
     if (path !== request.path) return redirect(request, path);
@@ -95,15 +94,12 @@ function encodeCharacter(character: string): string {
   return `%${character.charCodeAt(0).toString(16).toUpperCase().padStart(2, "0")}`;
 }
 
-/**
- * Serves `--listen-metrics-urls`: health and metrics only. `includeNames` reports whether every
- * client that can reach this port may see key and client names.
- */
+/** Serves `--listen-metrics-urls`: health and metrics only. */
 export function metricsHttpHandler(
   clock: Clock,
   health: HealthChecks,
   metrics: readonly Metric[],
-  includeNames: () => boolean,
+  includeNames: boolean,
 ): HttpHandler {
   const serveMetrics = metricsEndpoint(clock, metrics, includeNames);
   return (request) =>
@@ -120,7 +116,7 @@ export function startingHttpHandler(
   metrics: readonly Metric[],
   currentReason?: () => string | undefined,
 ): HttpHandler {
-  const page = new MetricsPage(clock, metrics, /* includeNames */ () => false);
+  const page = new MetricsPage(clock, metrics, /* includeNames */ false);
   return (request) => {
     const { path } = request;
     const reason = currentReason?.() ?? "the member is still loading its data";
@@ -141,16 +137,18 @@ function version(member: EndpointSource): HttpResponse {
 }
 
 /**
- * Returns the /metrics handler. A request that may be part of a DNS rebinding attack receives only
- * totals, without key and client names.
+ * Returns the /metrics handler. Key and client names appear only if the operator has asked for them
+ * with --metrics-show-names. Neither the port nor the caller can decide that, because a proxy or
+ * Prometheus passes the page on to readers who have no access to the keys. A request that may be
+ * part of a DNS rebinding attack receives only totals in any case.
  */
 function metricsEndpoint(
   clock: Clock,
   metrics: readonly Metric[],
-  includeNames: () => boolean,
+  includeNames: boolean,
 ): (request: HttpRequest) => Promise<HttpResponse> {
   const page = new MetricsPage(clock, metrics, includeNames);
-  const redacted = new MetricsPage(clock, metrics, /* includeNames */ () => false);
+  const redacted = new MetricsPage(clock, metrics, /* includeNames */ false);
   return (request) => (request.mayBeDnsRebinding === true ? redacted : page).scrape();
 }
 
@@ -170,11 +168,11 @@ interface Scraper {
 class MetricsPage {
   readonly #clock: Clock;
   readonly #metrics: readonly Metric[];
-  readonly #includeNames: () => boolean;
+  readonly #includeNames: boolean;
   #waiting: Scraper[] = [];
   #isBusy = false;
 
-  constructor(clock: Clock, metrics: readonly Metric[], includeNames: () => boolean) {
+  constructor(clock: Clock, metrics: readonly Metric[], includeNames: boolean) {
     this.#clock = clock;
     this.#metrics = metrics;
     this.#includeNames = includeNames;
@@ -197,7 +195,7 @@ class MetricsPage {
 
   #render(): void {
     const scrapers = this.#waiting.splice(0);
-    const chunks = renderMetrics(this.#metrics, this.#includeNames());
+    const chunks = renderMetrics(this.#metrics, this.#includeNames);
     function* respond(): Steps {
       try {
         let text = "";

@@ -44,9 +44,8 @@ export interface Metric {
 }
 
 /**
- * Yields the text of one metric at a time. Some metrics have key or client names as labels. Set
- * `includeNames` only if the scraper is allowed to read those names through the API. If it is
- * false, those metrics show only totals.
+ * Yields the text of one metric at a time. Some metrics have key or client names as labels. Without
+ * `includeNames`, those metrics show only totals.
  */
 export function* renderMetrics(
   metrics: readonly Metric[],

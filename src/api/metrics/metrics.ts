@@ -512,9 +512,7 @@ function leaseMetrics({ leaseClock: { metrics: m } }: Member): Metric[] {
 
 // Storage usage and auto-maintenance metrics. To bound label cardinality, only the largest key
 // prefixes (see `PREFIX_DEPTH`) and the busiest clients get their own series, and the rest are
-// summed as "(other)". `includeNames` is false if the scraper is not allowed to read prefix and
-// client names through the quoratepb.Admin API. The scraper then sees only the totals, as "(names
-// hidden)".
+// summed as "(other)". Without `includeNames`, the total is labeled "(names hidden)".
 
 /**
  * Maximum series per metric. More series would not fit on a dashboard and would inflate every

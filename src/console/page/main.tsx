@@ -288,6 +288,12 @@ function LoginForm() {
         )}
         <ErrorMessage message={error} />
       </div>
+      {location.protocol === "https:" && certificateUser.value === undefined && (
+        <p class="note">
+          If you have only a client certificate, ask the operator to start this member with{" "}
+          <code>--console-cert-login</code>, or to give you a user with a password.
+        </p>
+      )}
     </form>
   );
 }

@@ -189,8 +189,8 @@ export interface AccessRules {
    * supports that only for the console.
    */
   readonly usesCommonNameAuth?: (() => boolean) | undefined;
-  /** True if this server has a web console. Default: false. */
-  readonly hasConsole?: boolean | undefined;
+  /** --console-cert-login, on a server that has a web console. Default: false. */
+  readonly allowsCertificateLogin?: boolean | undefined;
 }
 
 export const openToAll: AccessRules = { cors: ["*"], hostWhitelist: [] };
@@ -208,9 +208,6 @@ function isGatewayCallWithCommonName({ url, clientInfo, headers }: HttpExchange)
   return /^\/v3(beta)?\//.test(url) && clientInfo.commonName !== "";
 }
 
-/** The headers by which reverse proxies reveal themselves. */
-const PROXY_HEADERS = ["forwarded", "via", "x-forwarded-for", "x-forwarded-host", "x-real-ip"];
-
 /**
  * Reports whether the request comes from this member's console, so that the client's certificate
  * may authenticate it. A browser sends its certificate on behalf of any page, as it would a cookie,
@@ -220,16 +217,16 @@ const PROXY_HEADERS = ["forwarded", "via", "x-forwarded-for", "x-forwarded-host"
  *   Sec-Fetch-Site    set by the browser
  *   Origin            set by the browser
  *
- * A reverse proxy's certificate must not authenticate the proxy's clients.
+ * The headers bind only browsers. Any client of a reverse proxy can send them, and would then act
+ * with the proxy's certificate. Only the operator can rule out such a proxy, hence the flag.
  */
 function isCertificateLogin(rules: AccessRules, { headers, clientInfo }: HttpExchange): boolean {
   return (
-    rules.hasConsole === true &&
+    rules.allowsCertificateLogin === true &&
     clientInfo.commonName !== "" &&
     headers["quorate-console"] !== undefined &&
     headers["sec-fetch-site"] === "same-origin" &&
     headers["origin"] === `https://${headers["host"]}` &&
-    PROXY_HEADERS.every((name) => headers[name] === undefined) &&
     rules.usesCommonNameAuth?.() === true
   );
 }

@@ -71,8 +71,6 @@ test("without authentication, editing requires a local client and --console=writ
   assert.equal(await allowsEditing({ mode, from: "@" }), true);
   assert.equal(await allowsEditing({ mode, from: "192.0.2.1:1" }), false);
   assert.equal(await allowsEditing({ mode, from: "[2001:db8::127.0.0.1]:1" }), false);
-  const headers = { "x-forwarded-for": "192.0.2.1" };
-  assert.equal(await allowsEditing({ mode, headers }), false);
 });
 
 test("the handler ignores other paths", async () => {

@@ -19,15 +19,13 @@ import { eventually } from "../../support/until.ts";
 const root = temporaryDirectory("console-setups");
 
 test("the page, its runbooks and its requests work under a proxy's path prefix", async (t) => {
-  const flags = ["--console=write"];
-  const member = await MemberProcess.start(OUR_ETCD, join(root, "one"), await freePorts(), flags);
+  const member = await MemberProcess.start(OUR_ETCD, join(root, "one"), await freePorts());
   t.after(() => member.kill());
   const { endpoint, close } = await startPrefixProxy("clusters/main", member.endpoint);
   t.after(close);
 
   const page = await fetch(`http://${endpoint}/console/`);
   assert.equal(page.url, `http://${endpoint}/console`);
-  // The proxy is on the member's host, but its clients are not.
   assert.match(await page.text(), /<html lang="en" data-changes="">/);
   const runbook = await fetch(new URL("console/runbooks/backup-failed.md", page.url));
   assert.match(await runbook.text(), /^# /);

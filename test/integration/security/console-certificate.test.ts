@@ -1,5 +1,6 @@
-// A client certificate logs in to the console, but gives nothing to other web pages, for which the
-// browser sends it too. test/e2e/console.ts repeats the attacks in a real browser.
+// With --console-cert-login, a client certificate logs in to the console, but gives nothing to
+// other web pages, for which the browser sends it too. test/e2e/console.ts repeats the attacks in a
+// real browser.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -28,7 +29,11 @@ test("a certificate authenticates only the console's own requests", async (t) =>
   });
   t.after(() => cluster.close());
   const [first, second] = [cluster.members[0]!, cluster.members[1]!];
-  const client = first.connect();
+  const restart = async (member: typeof first, flags: string[]) => {
+    await member.stop("SIGTERM");
+    member.start(flags);
+  };
+  const client = second.connect();
   t.after(() => client.close());
   const { members } = await client.cluster.memberList({});
   await client.auth.userAdd({ name: "root", options: { noPassword: true } });
@@ -61,6 +66,18 @@ test("a certificate authenticates only the console's own requests", async (t) =>
   const put = (changes?: Headers, identity?: Identity) =>
     send("/v3/kv/put", { key: btoa("k") }, changes, identity);
 
+  // By default, no headers make the certificate count, because it could be a reverse proxy's.
+  await eventually(async () =>
+    assert.match((await send("/v3/kv/range", { key: btoa("k") })).text, /user name is empty/),
+  );
+  const rejected = await put();
+  assert.match(rejected.text, /user name is empty/);
+  assert.equal(rejected.headers["quorate-certificate-name"], undefined);
+
+  await restart(first, ["--console-cert-login"]);
+  await eventually(async () =>
+    assert.match((await send("/v3/kv/range", { key: btoa("k") })).text, /"revision":"1"/),
+  );
   const accepted = await put();
   assert.match(accepted.text, /"revision":"2"/);
   assert.equal(accepted.headers["quorate-certificate-name"], btoa("root"));
@@ -96,8 +113,6 @@ test("a certificate authenticates only the console's own requests", async (t) =>
     { origin: endpoint.replace("https:", "http:") },
     { origin: "null" },
     { origin: undefined },
-    { "x-forwarded-for": "192.0.2.1" },
-    { forwarded: "for=192.0.2.1" },
   ];
   for (const attack of attacks) {
     const { text, headers } = await put(attack);
@@ -117,8 +132,7 @@ test("a certificate authenticates only the console's own requests", async (t) =>
     assert.equal(headers["access-control-allow-headers"], undefined, path);
   }
 
-  await second.stop("SIGTERM");
-  second.start(["--console=off"]);
+  await restart(second, ["--console-cert-login", "--console=off"]);
   endpoint = second.endpoint;
   await eventually(async () => assert.match((await put()).text, /user name is empty/));
 });
