@@ -12,9 +12,9 @@ export interface BackendOptions {
   /** The commit interval: the time from a batch's first change until it is committed. */
   readonly batchIntervalMs: number;
   /**
-   * A longer commit interval for small batches. Deferring their commit is safe because the WAL has
-   * the changes. It is worthwhile because one commit costs the same as 20 puts. Default:
-   * `batchIntervalMs`.
+   * A longer commit interval for small batches that keep changing. Deferring their commit is safe
+   * because the WAL has the changes. It is worthwhile because one commit costs the same as 20 puts.
+   * Default: `batchIntervalMs`.
    */
   readonly smallBatchIntervalMs?: number | undefined;
   /** The number of changes that triggers a commit immediately. */

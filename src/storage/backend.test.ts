@@ -342,6 +342,25 @@ test("the reserve is allocated without waiting for the batch interval", () => {
   assert.ok(h.backend.reserveBytes >= MIN_RESERVE_BYTES);
 });
 
+test("a small batch is committed within 1 s of the last write, and then no timer runs", (t) => {
+  const h = new Harness(1, { smallBatchIntervalMs: 5000 });
+  h.putRecord(100, 0, "a");
+  h.commit();
+  let index = 0;
+  for (let writeCount = 1; writeCount <= 30; writeCount++) {
+    for (let count = 0; count < writeCount; count++) {
+      h.world.runFor(70);
+      h.putRecord(100 + ++index, 0, "a");
+      h.backend.setApplied(index, 1);
+    }
+    h.world.runFor(1000);
+    assert.equal(h.backend.durableAppliedIndex, index);
+  }
+  const after = t.mock.method(h.options.clock, "after");
+  h.world.runFor(60_000);
+  assert.equal(after.mock.callCount(), 0);
+});
+
 test("a small batch is deferred beyond the batch interval, but a large batch is not", () => {
   const h = new Harness(1, { smallBatchIntervalMs: 5000 });
   h.putRecord(100, 0, "a");
@@ -353,17 +372,18 @@ test("a small batch is deferred beyond the batch interval, but a large batch is 
       h.backend.setApplied(index, 1);
     }
   };
-  putMany(1);
-  h.world.runFor(4900);
+  for (let count = 0; count < 10; count++) {
+    putMany(1);
+    h.world.runFor(490);
+  }
   assert.equal(h.backend.durableAppliedIndex, 0);
-  putMany(1);
   h.world.runFor(150);
-  assert.equal(h.backend.durableAppliedIndex, 2, "both entries are committed after five seconds");
-  putMany(5000);
+  assert.equal(h.backend.durableAppliedIndex, 10, "a trickle is committed after five seconds");
+  putMany(4992);
   h.world.runFor(110);
   assert.equal(h.backend.durableAppliedIndex, 5002);
   putMany(1);
-  h.world.runFor(1000);
+  h.world.runFor(500);
   assert.equal(h.backend.durableAppliedIndex, 5002);
   putMany(5000);
   h.world.runFor(110);

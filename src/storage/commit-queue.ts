@@ -32,6 +32,11 @@ const READERS_RETRY_MS = 5;
  * its database, as they do with etcd.
  */
 const DEFERRAL_MIN_REVISION = 100;
+/**
+ * A deferral ends once the batch has not changed for this long, because scripts copy the database
+ * without the WAL after writes have stopped. The commit then ends within 1 s of the last write.
+ */
+const MAX_DEFERRED_IDLE_MS = 600;
 
 interface Replacement {
   /** The new database. */
@@ -52,8 +57,8 @@ export class CommitQueue {
   #batches: readonly Batch[] = [];
   #openBatch: Batch = new Batch(this.chunks);
   #timer: Timer | undefined;
-  /** True while the commit of a small batch is being deferred. */
-  #isDeferred = false;
+  /** Set while the commit of a small batch is being deferred. The times are monotonic. */
+  #deferral: { readonly untilMs: number; changedAtMs: number } | undefined;
   /** Callbacks waiting for the batch being committed to become durable. */
   #committingCallbacks: (() => void)[] = [];
   /** Callbacks waiting for the open batch to become durable. */
@@ -202,7 +207,10 @@ export class CommitQueue {
    */
   writableBatch(): Batch {
     assert(this.#state === "open" || this.#state === "failed", "change of a closed backend");
-    if (this.#isDeferred && !this.#openBatch.isSmall) this.#stopTimer();
+    if (this.#deferral !== undefined) {
+      if (this.#openBatch.isSmall) this.#deferral.changedAtMs = this.#clock.monotonicMs();
+      else this.#stopTimer();
+    }
     if (this.#timer === undefined && !this.#isCutPending) {
       this.#timer = this.#clock.after(this.#options.batchIntervalMs, this.#cutOrDefer);
     }
@@ -211,13 +219,15 @@ export class CommitQueue {
 
   readonly #cutOrDefer = (): void => {
     const { batchIntervalMs, smallBatchIntervalMs = 0 } = this.#options;
-    const mayDefer =
-      smallBatchIntervalMs > batchIntervalMs && this.#lastRevision >= DEFERRAL_MIN_REVISION;
-    // A batch is deferred at most once.
-    this.#isDeferred = !this.#isDeferred && this.#openBatch.isSmall && mayDefer;
-    if (this.#isDeferred) {
-      this.#timer = this.#clock.after(smallBatchIntervalMs - batchIntervalMs, this.#cutOrDefer);
-    } else this.#cut();
+    const nowMs = this.#clock.monotonicMs();
+    const untilMs = nowMs + smallBatchIntervalMs - batchIntervalMs;
+    const deferral = this.#deferral ?? { untilMs, changedAtMs: nowMs };
+    const waitMs = Math.min(deferral.untilMs, deferral.changedAtMs + MAX_DEFERRED_IDLE_MS) - nowMs;
+    const isDeferred =
+      waitMs >= 1 && this.#openBatch.isSmall && this.#lastRevision >= DEFERRAL_MIN_REVISION;
+    this.#deferral = isDeferred ? deferral : undefined;
+    if (isDeferred) this.#timer = this.#clock.after(waitMs, this.#cutOrDefer);
+    else this.#cut();
   };
 
   /** Blocks commits until the next `setApplied`. See `Backend.holdBatch`. */
@@ -246,7 +256,7 @@ export class CommitQueue {
     this.#hasPartialEntry = false;
     // Recheck whether the batch is still small, because the last call to `writableBatch` checked
     // its size before the caller added the change.
-    if (this.#isDeferred) this.writableBatch();
+    if (this.#deferral !== undefined) this.writableBatch();
     if (isCutDue || this.#isFull()) this.#cut();
   }
 
@@ -348,7 +358,7 @@ export class CommitQueue {
   #stopTimer(): void {
     this.#timer?.cancel();
     this.#timer = undefined;
-    this.#isDeferred = false;
+    this.#deferral = undefined;
   }
 
   /**
