@@ -163,7 +163,10 @@ function* applyLog(
   checkLostLeases(scratch, copied);
   addUnlocatedLosses(sources, copied);
   scratch.backend.resetApplied(index, /* term */ 0);
-  const replayed = canReplay ? yield* replay(deps, inspection, scratch, lastIndex) : undefined;
+  const isFromQuorate = copied.root?.hasChecksums === true;
+  const replayed = canReplay
+    ? yield* replay(deps, inspection, scratch, { lastIndex, isFromQuorate })
+    : undefined;
   const access = fixedAccess ?? restrict();
   if (usersRoot === undefined && access.problem === undefined) losses.sentences.push(NO_USERS);
   yield* commit(scratch.backend);

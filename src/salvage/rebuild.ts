@@ -85,7 +85,8 @@ function* replayFrom(
   return yield* withScratch(deps, path, function* (scratch) {
     const index = scratch.backend.appliedIndex;
     const isSameLog = yield* checkStart(deps, sources, scratch, start);
-    const replayed = yield* replay(deps, inspection, scratch, lastIndex);
+    const isFromQuorate = file?.hasChecksums === true;
+    const replayed = yield* replay(deps, inspection, scratch, { lastIndex, isFromQuorate });
     if (!mayKeepReplay(isSameLog, replayed)) return undefined;
     const afterGap =
       replayed.index < lastIndex

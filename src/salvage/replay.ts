@@ -2,14 +2,14 @@
 
 import { dirname } from "node:path/posix";
 import { assert } from "../base/assert.ts";
-import { ETCD_VERSION } from "../base/etcd-version.ts";
+import { ETCD_VERSION, MIN_PEER_VERSION } from "../base/etcd-version.ts";
 import { SLICE_MS } from "../io/job-queue.ts";
 import { nextIteration, type Task } from "../io/task.ts";
 import type { OfflineDeps } from "../server/offline.ts";
 import { applyOffline } from "../server/offline.ts";
 import type { Inspection } from "../server/repair/inspect/inspection.ts";
 import type { AuthStore } from "../state/auth/auth-store.ts";
-import { compareMajorMinor } from "../state/members.ts";
+import { compareMajorMinor, idText } from "../state/members.ts";
 import type { State } from "../state/state.ts";
 import { checkDiskSpace } from "../storage/disk-space.ts";
 import { reachFrom, readEntries } from "../storage/wal/scan.ts";
@@ -30,14 +30,18 @@ export interface Replayed extends ReplayedUsers {
   readonly hasOlderRules: boolean;
 }
 
-/** Applies and commits the entries up to `lastIndex` or the first gap. */
+/**
+ * Applies and commits the entries up to `lastIndex` or the first gap. `isFromQuorate` says that
+ * Quorate wrote the state in which the replay starts.
+ */
 export function* replay(
   { disk, clock, onProgress }: OfflineDeps,
   inspection: Inspection,
   { path, backend, state }: Scratch,
-  lastIndex: number,
+  { lastIndex, isFromQuorate }: { readonly lastIndex: number; readonly isFromQuorate: boolean },
 ): Task<Replayed> {
   const { authStore } = state;
+  const memberId = inspection.ids?.memberId ?? 0n;
   const after = backend.appliedIndex;
   const last = Math.min(lastIndex, reachFrom(inspection.wal, after));
   const found = {
@@ -46,6 +50,11 @@ export function* replay(
     hasAuthenticatedRequest: false,
     hasOlderRules: false,
   };
+  // Quorate keeps a cluster that it has taken over at version 3.5, so that version does not say
+  // which program has applied an entry. Each startup does, when the member publishes its URLs,
+  // because only etcd up to 3.5 does that with a v2 request.
+  let runsOldEtcd = !isFromQuorate && compareVersion(state, MIN_PEER_VERSION) <= 0;
+  const publishedPath = `/0/members/${idText(memberId)}/attributes`;
   let index = after;
   let pauseAtMs = clock.monotonicMs() + SLICE_MS;
   for (const entry of readEntries(inspection.disk, inspection.wal, { after, last })) {
@@ -56,8 +65,9 @@ export function* replay(
     if (request !== undefined) {
       found.hasUnknownUser ||= isFromUnknownUser(request, authStore);
       found.hasAuthenticatedRequest ||= isEnabled && request.header?.authRevision === revision;
-      found.hasOlderRules ||= hasOlderVersion(state) && !isClusterRequest(request);
-    } else found.hasOlderRules ||= decodeLegacyRequest(entry.data) !== undefined;
+      if (request.clusterMemberAttrSet?.memberID === memberId) runsOldEtcd = false;
+      found.hasOlderRules ||= (runsOldEtcd || hasOlderMember(state)) && !isClusterRequest(request);
+    } else runsOldEtcd ||= decodeLegacyRequest(entry.data)?.path === publishedPath;
     yield* applyOffline(state, backend, entry);
     found.hasChangedUsers ||= authStore.revision !== revision || authStore.isEnabled !== isEnabled;
     if (clock.monotonicMs() < pauseAtMs) continue;
@@ -80,8 +90,13 @@ function isFromUnknownUser(
   return (header?.authRevision ?? 0) > users.revision;
 }
 
-function hasOlderVersion({ members: { clusterVersion = ETCD_VERSION } }: State): boolean {
-  return compareMajorMinor(clusterVersion, ETCD_VERSION) < 0;
+function compareVersion({ members: { clusterVersion = ETCD_VERSION } }: State, to: string): number {
+  return compareMajorMinor(clusterVersion, to);
+}
+
+/** Above 3.5, the cluster version is the lowest that any member runs. */
+function hasOlderMember(state: State): boolean {
+  return compareVersion(state, MIN_PEER_VERSION) > 0 && compareVersion(state, ETCD_VERSION) < 0;
 }
 
 /** Members write these at startup, and all versions apply them alike. */

@@ -44,6 +44,7 @@ import { programPath } from "../support/programs.ts";
 import { scaled, variants } from "../support/scale.ts";
 import { SEED } from "../support/seed.ts";
 import { temporaryDirectory } from "../support/temporary-directory.ts";
+import { eventually } from "../support/until.ts";
 
 const PAST_COUNT = Number(process.env["DAMAGE_PASTS"] ?? scaled(2, 40));
 const SEED_COUNT = Number(process.env["DAMAGE_SEEDS"] ?? 25);
@@ -294,6 +295,37 @@ for (const version of VERSIONS) {
     assert.equal(text.includes("An older etcd first applied"), version !== "3.7");
   });
 }
+
+test("after a migration, an older etcd is blamed only for the requests that it applied", async () => {
+  const [dataDir, ports] = [`${root}/migrated`, await freePorts()];
+  const blamesEtcd = async (): Promise<boolean> => {
+    const { report } = await planRecovery(dataDir);
+    assert.match(`${report.sources}`, /WAL entries/);
+    return /older etcd/.test(`${report.notes}`);
+  };
+  /** Leaves the put only in the WAL. */
+  const putAndKill = async (program: string): Promise<void> => {
+    const flags = [...FAST_FLAGS, "--backend-batch-interval=1h", "--snapshot-count=10000"];
+    const member = await MemberProcess.start(program, dataDir, ports, flags);
+    await member.client.kv.put({ key: Buffer.from("key") }).finally(() => member.kill());
+  };
+  const etcd = await MemberProcess.start(etcdBinary("3.5"), dataDir, ports, FAST_FLAGS);
+  const versionUrl = `http://127.0.0.1:${ports.client}/version`;
+  await eventually(async () => assert.match(await (await fetch(versionUrl)).text(), /"3\.5\.0"/));
+  await etcd.stop();
+  await (await MemberProcess.start(OUR_ETCD, dataDir, ports, FAST_FLAGS)).stop();
+  await putAndKill(OUR_ETCD);
+  assert.equal(await blamesEtcd(), false, "starting from Quorate's database");
+  const path = `${dataDir}/member/${DB}`;
+  const database = readFileSync(path);
+  rmSync(path);
+  assert.equal(await blamesEtcd(), false, "starting from the cluster's creation");
+
+  writeFileSync(path, database);
+  await putAndKill(etcdBinary("3.5"));
+  rmSync(path);
+  assert.equal(await blamesEtcd(), true, "after a rollback");
+});
 
 for (const version of VERSIONS) {
   test(`a live copy of etcd ${version} starts, and etcd can take it over`, async () => {
