@@ -29,7 +29,6 @@ import type { Backend } from "../../storage/backend.ts";
 import { checksumText } from "../../storage/checksum.ts";
 import { Errors } from "../../wire/errors.ts";
 import type {
-  ArchiveHealth,
   BackupHealth,
   Certificate,
   ClusterEvent,
@@ -87,22 +86,8 @@ const SCRAPE_PROBE_INTERVAL_MS = 5000;
 const MAX_SCRAPE_WAIT_MS = 500;
 /** Covers the longest scrape interval that Prometheus supports. */
 const MAX_SCRAPED_PROBE_AGE_MS: number = 5 * 60_000;
-/** A backup is overdue after two intervals, plus the time that a large one may take. */
-const BACKUP_OVERDUE_INTERVALS = 2;
-const MAX_BACKUP_DURATION_MS: number = 60 * 60_000;
 /** Inodes rarely run out, so they are reported only from this usage on. */
 const MIN_INODE_RATIO = 0.5;
-
-/** The state of automatic backups; see `Backups`. */
-interface BackupStatus {
-  readonly ageSeconds: number;
-  readonly lastFailure: string | null;
-  readonly isFailing: boolean;
-  readonly uncheckedMs: number;
-  readonly lostAgoMs: number;
-  readonly timeline: string;
-  readonly latest: { readonly revision: number; readonly keyCount: number } | undefined;
-}
 
 /** What the report covers. A subsystem's `report` returns its fields of `MemberReport`. */
 export interface HealthSources {
@@ -120,8 +105,8 @@ export interface HealthSources {
   >;
   readonly events: Pick<EventLog, "timesOf" | "list" | "exitReason">;
   readonly lockouts: Pick<Lockouts, "list">;
-  readonly backups: BackupStatus | undefined;
-  readonly archiver?: { health(): ArchiveHealth } | undefined;
+  readonly backups: { health(): BackupHealth } | undefined;
+  readonly archiver?: unknown;
   readonly peerStatus: Pick<PeerStatus, "poll" | "lastContact">;
   readonly processStats: (() => ProcessStats) | undefined;
   /** Undefined without --auto-join. */
@@ -407,23 +392,7 @@ export class Health {
 
   /** Returns undefined if automatic backups are off. */
   backup(): BackupHealth | undefined {
-    const { backups, usage, options } = this.#deps;
-    if (backups === undefined || options.backup === undefined) return undefined;
-    const { ageSeconds, lastFailure, latest, uncheckedMs, lostAgoMs } = backups;
-    const ageMs = Number.isNaN(ageSeconds) ? -1 : Math.round(1000 * ageSeconds);
-    const overdueMs = BACKUP_OVERDUE_INTERVALS * options.backup.intervalMs + MAX_BACKUP_DURATION_MS;
-    const isOverdue = (ageMs < 0 ? usage.uptimeMs : ageMs) > overdueMs;
-    return {
-      ageMs,
-      lastError: lastFailure ?? "",
-      failing: backups.isFailing || isOverdue,
-      revision: latest?.revision ?? 0,
-      keyCount: latest?.keyCount ?? 0,
-      archive: this.#deps.archiver?.health(),
-      uncheckedMs,
-      lostAgoMs,
-      timeline: backups.timeline,
-    };
+    return this.#deps.backups?.health();
   }
 
   #history(): Pick<MemberReport, "repairCount" | "lastRepairAgeMs"> {
