@@ -28,6 +28,7 @@ export interface FakeSetup {
   readonly isUp?: boolean;
   /** Overrides `respond` and `isUp` for an endpoint. */
   readonly byEndpoint?: (endpoint: string) => Pick<FakeSetup, "respond" | "isUp">;
+  readonly fetchText?: CtlDeps["fetchText"];
   readonly interrupted?: () => Promise<void>;
   /** Lets the command run on a simulated clock. */
   readonly time?: Pick<CtlDeps, "sleep" | "nowMs">;
@@ -77,6 +78,7 @@ export async function run(words: readonly string[], setup: FakeSetup = {}): Prom
       options.push(given);
       return dial({ ...given, clock, random: new SimRandom(1), connect });
     },
+    fetchText: setup.fetchText,
     sleep: async (ms) => {
       sleptMs += ms;
       // Yield, so that a polling loop does not starve other tasks. Any real I/O outlasts this,

@@ -189,7 +189,7 @@ export function topLevelCommands(): Command<CtlSession>[] {
         },
         {
           name: "ok-to-stop",
-          arguments: "<memberName | memberID> [options]",
+          arguments: "<memberName | memberID | --self> [options]",
           short: "Checks that the cluster keeps its quorum if a member stops now",
           noAbbreviation: true,
           load: async () => (await import("./commands/admin/ok-to-stop.ts")).okToStopCommand,

@@ -40,6 +40,8 @@ export interface CtlDeps {
   readonly environment: Readonly<Record<string, string | undefined>>;
   /** Opens the client. Tests pass a fake. */
   readonly open: (options: ClientOptions) => Promise<CallEngine>;
+  /** Replaces the HTTP client that reads a member's metrics. */
+  readonly fetchText?: ((endpoint: string) => Promise<string | undefined>) | undefined;
   readonly sleep: (ms: number) => Promise<void>;
   /**
    * Resolves on SIGINT or SIGTERM. A command that wants to clean up must call this before its first

@@ -7,7 +7,8 @@ import type { CtlSession } from "../../session/ctl-session.ts";
 /** Returns "" if the metrics are unavailable, for example because they have their own port. */
 export async function fetchMetrics(session: CtlSession, endpoint: string): Promise<string> {
   const { tls } = await session.config();
-  return (await fetchText(endpoint, "/metrics", tls).catch(() => undefined)) ?? "";
+  const fetch = session.deps.fetchText ?? fetchText;
+  return (await fetch(endpoint, "/metrics", tls).catch(() => undefined)) ?? "";
 }
 
 /** `series` is a metric's name, followed by its labels if it has any. */
