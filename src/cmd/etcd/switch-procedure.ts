@@ -4,9 +4,6 @@ import { listOf } from "../../base/english.ts";
 import { needsFullStop } from "../../server/cluster/version-monitor.ts";
 import { compareMajorMinor } from "../../state/members.ts";
 
-/** The first release of 3.5 that denies the same requests as etcd 3.7, which Quorate follows. */
-const FIRST_SAFE_3_5_PATCH = 37;
-
 export interface SwitchFacts {
   readonly memberCount: number;
   /** The distinct versions of the members that run etcd, such as "3.5.1". */
@@ -32,7 +29,7 @@ export function switchProcedure({ memberCount, versions, isAuthEnabled }: Switch
   return `READY to migrate. ${from}, replace one member at a time.`;
 }
 
+/** Quorate denies the same requests as etcd 3.7. Every earlier release differs in some of them. */
 function checksPermissionsDifferently(version: string): boolean {
-  if (compareMajorMinor(version, "3.5") !== 0) return compareMajorMinor(version, "3.7") < 0;
-  return !(Number.parseInt(version.split(".")[2] ?? "", 10) >= FIRST_SAFE_3_5_PATCH);
+  return compareMajorMinor(version, "3.7") < 0;
 }

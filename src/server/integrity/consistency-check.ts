@@ -15,7 +15,9 @@
 // the repair that follows when an absent member returns.
 //
 // An old etcd cluster may have diverged long ago, and a migration must not turn that into an
-// outage. So while a member runs etcd, a divergence is only reported.
+// outage. So while a member runs etcd, only a member that differs from a quorum stops serving keys,
+// and no alarm is raised. It is repaired if the checksums of that quorum agree. HashKV is not
+// enough for that, because it also covers the history, and because the quorum may be wrong.
 //
 // Checksums are also compared on demand: for the health report, and before this member's data
 // leaves it as a snapshot or a backup. Every comparison updates provenance.ts, but only the
@@ -48,7 +50,13 @@ import {
   selectComparable,
 } from "./checksum-history.ts";
 import type { CorruptionCheck } from "./corruption-check.ts";
-import { type Comparison, DivergenceDetector, evaluate, type Standing } from "./divergence.ts";
+import {
+  type Comparison,
+  DivergenceDetector,
+  evaluate,
+  isMajority,
+  type Standing,
+} from "./divergence.ts";
 import type { Provenance } from "./provenance.ts";
 import type { Quarantine } from "./quarantine.ts";
 
@@ -148,6 +156,8 @@ export class ConsistencyCheck {
    */
   #disputedSinceMs: number | undefined = Number.NEGATIVE_INFINITY;
   #hasLastingDispute = false;
+  /** The members whose HashKV differs from this member's, if they are a quorum. Otherwise empty. */
+  #outvotedBy: bigint[] = [];
   readonly #checksumDetector: DivergenceDetector;
   readonly #hashKvDetector: DivergenceDetector;
 
@@ -159,14 +169,14 @@ export class ConsistencyCheck {
       memberId,
       members: state.members,
       onOutvoted: (error: CorruptionError) => {
-        if (!quarantine.isEnabled || !this.#mayAct) return;
+        if (!quarantine.isEnabled) return;
         // Enter quarantine before dropping the disputes. In the opposite order, a crash in between
         // would leave the diverged data in service, with no record that it is disputed.
         quarantine.enter(error);
         provenance.concede();
       },
       raiseAlarm: () => {
-        if (!this.#mayAct) return;
+        if (!this.#allHaveChecksums) return;
         // Member ID 0 means that the corrupted member is unknown.
         if (!state.alarms.isActive(AlarmType.CORRUPT)) corruption.raiseAlarm(0n);
       },
@@ -180,7 +190,7 @@ export class ConsistencyCheck {
 
   /** The members that dispute this member's data (provenance.ts). */
   get disputedBy(): bigint[] {
-    return this.#honorsDisputes ? this.#deps.provenance.disputedBy : [];
+    return this.#honorsDisputes ? this.#deps.provenance.disputedBy : this.#outvotedBy;
   }
 
   get mayHaveDiverged(): boolean {
@@ -199,7 +209,8 @@ export class ConsistencyCheck {
     const isDisputed = this.disputedBy.some((id) => state.members.find(id)?.isLearner === false);
     this.#disputedSinceMs = isDisputed ? (this.#disputedSinceMs ?? nowMs) : undefined;
     const hasLasted = nowMs - (this.#disputedSinceMs ?? nowMs) >= LASTING_DISPUTE_MS;
-    const isLasting = hasLasted && quarantine.isEnabled && this.#mayAct;
+    const mayReject = this.#allHaveChecksums || this.#outvotedBy.length > 0;
+    const isLasting = hasLasted && quarantine.isEnabled && mayReject;
     if (isLasting === this.#hasLastingDispute) return;
     this.#hasLastingDispute = isLasting;
     if (isLasting) {
@@ -221,8 +232,8 @@ export class ConsistencyCheck {
     );
   }
 
-  /** True if a divergence may cause a quarantine or an alarm. */
-  get #mayAct(): boolean {
+  /** False if some peer may run etcd, or uses another checksum format. */
+  get #allHaveChecksums(): boolean {
     const { peerStatus } = this.#deps;
     return this.#peers().every(
       ({ id }) => this.#hasChecksums.get(id) ?? !peerStatus.mayRunEtcd(id),
@@ -376,6 +387,7 @@ export class ConsistencyCheck {
       this.#checksumDetector.observe(round);
       if (round.peers.some(lacksChecksums)) yield* this.#compareHashesIfDue(round);
       else this.#hashKvDetector.reset();
+      if (this.#allHaveChecksums) this.#outvotedBy = [];
       isUnanimous = this.#isUnanimous(round);
     }
   }
@@ -445,13 +457,22 @@ export class ConsistencyCheck {
   }
 
   *#compareHashesIfDue(round: Round): Task {
-    const { clock, corruption, state } = this.#deps;
+    const { clock, corruption, state, memberId } = this.#deps;
     if (clock.monotonicMs() < this.#hashesDueAtMs && !this.#needsConfirmation) return;
     const hashes = yield* corruption.collectHashes();
     if (hashes === undefined) return;
     const pauseMs = HASH_PAUSE_MS + state.mvcc.spaceUsage.recordBytes * HASH_PAUSE_PER_BYTE_MS;
     this.#hashesDueAtMs = clock.monotonicMs() + pauseMs;
     this.#hashKvDetector.observe({ ...round, ...hashes });
+    if (this.#hashKvDetector.confirmedFinding === undefined && this.#outvotedBy.length === 0)
+      return;
+    const { voters } = state.members.confState();
+    const { digests } = hashes;
+    // A member does not withdraw its objection by missing a comparison.
+    const opponents = voters.filter((id) =>
+      digests.has(id) ? digests.get(id) !== digests.get(memberId) : this.#outvotedBy.includes(id),
+    );
+    this.#outvotedBy = isMajority(opponents, round.copies, voters) ? opponents : [];
   }
 
   #standingOf(peers: readonly PeerChecksums[]): Standing {

@@ -15,7 +15,7 @@
 //   or unverified copies                       for those voters or for an operator
 //   no majority is possible                    raise the cluster-wide CORRUPT alarm
 //
-// While a member runs etcd, every finding is only logged and reported.
+// consistency-check.ts says what applies while a member runs etcd.
 
 import { CorruptionError } from "../../base/corruption-error.ts";
 import { KeyedSet } from "../../base/keyed-map.ts";
@@ -144,9 +144,18 @@ export function majorityDigest(
   { digests, copies }: Comparison,
   voters: readonly bigint[],
 ): string | undefined {
-  const witnesses = voters.filter((id) => !copies.has(id));
-  const needed = Math.max(MIN_WITNESSES, quorumOf(voters.length));
-  return [...digests.values()].find((digest) => countWith(digest, digests, witnesses) >= needed);
+  const supporters = (digest: string) => voters.filter((id) => digests.get(id) === digest);
+  return [...digests.values()].find((digest) => isMajority(supporters(digest), copies, voters));
+}
+
+/** Reports whether `ids` include enough witnesses to form a quorum. */
+export function isMajority(
+  ids: readonly bigint[],
+  copies: Standing["copies"],
+  voters: readonly bigint[],
+): boolean {
+  const witnesses = voters.filter((id) => ids.includes(id) && !copies.has(id));
+  return witnesses.length >= Math.max(MIN_WITNESSES, quorumOf(voters.length));
 }
 
 /** Returns the digest that every voter with data has, if all of them were compared. */

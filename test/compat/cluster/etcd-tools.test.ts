@@ -51,7 +51,7 @@ for (const version of variants(["3.6", "3.4", "3.5.1", "3.5", "3.7"] as const, 1
       `--peer-key-file=${keyFile}`,
       "--auth-legacy-access=deny",
     ];
-    const isRolling = version === "3.5" || version === "3.7";
+    const isRolling = version === "3.7";
     const ready = isRolling ? /^0 READY.*one member at a time/ : /^0 READY.*stop ALL/;
 
     assert.match(await ctl("status"), /^0 HEALTHY.*(healthy +etcd 3.*){3}4\.0 MB.*Not checked/s);

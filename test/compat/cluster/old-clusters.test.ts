@@ -248,7 +248,7 @@ async function diverge(cluster: ProcessCluster, commandOf: (name: string) => str
 }
 
 for (const version of ["3.5.1", "3.7"] as const) {
-  test(`a divergence of etcd ${version} is reported, and stops no member`, async () => {
+  test(`a divergence of etcd ${version} is reported, and stops no etcd member`, async () => {
     await withCluster(root, three(version), [], async (cluster) => {
       await diverge(cluster, (name) => `put ${name} v`);
       const [first, middle, best] = cluster.members as Three;
@@ -258,7 +258,9 @@ for (const version of ["3.5.1", "3.7"] as const) {
         await untilLogged(member, /members have diverged/);
         const { ctl } = operatorOf(member);
         assert.match(await ctl("status"), /^2 CRITICAL: members have diverged/);
-        assert.match(await ctl("put a b"), /^0 /);
+        await untilLogged(member, /rejecting requests for keys/);
+        assert.match(await ctl("get later --command-timeout=1s"), /members have different data/);
+        assert.match(await operatorOf(first).ctl("put a b"), /^0 /);
         await restartAs(member, etcdBinary(version));
         await cluster.untilHealthy();
       }

@@ -224,7 +224,7 @@ test("a member of another cluster at a failed member's address raises no alarm",
   assert.deepEqual(corruptMembers(cluster), []);
 });
 
-test("while a member runs etcd, a divergence is reported and every copy is kept", () => {
+test("while a member runs etcd, only an outvoted member stops serving, and it keeps its data", () => {
   for (const isLeaderEtcd of [false, true]) {
     for (const etcdDiverges of [false, true]) {
       const cluster = withOneKey(4);
@@ -240,9 +240,35 @@ test("while a member runs etcd, a divergence is reported and every copy is kept"
       for (const member of cluster.running.filter((peer) => peer !== etcd)) {
         const { members } = cluster.report(cluster.numberOf(member));
         assert.ok(members.find(({ id }) => id === diverged.id)!.diverged);
-        assert.ok(!member.consistency.mayHaveDiverged, "it would withhold snapshots");
+        assert.equal(member.consistency.mayHaveDiverged, member === diverged);
+        assert.equal(member.status.isDisputed, member === diverged);
         assert.equal(cluster.read(member, "a") === "1", member !== diverged);
       }
     }
   }
+});
+
+test("a member that etcd members outvote stays out of service until the data agrees", () => {
+  const cluster = withOneKey(5);
+  const first = restartAsEtcd(cluster, 1);
+  restartAsEtcd(cluster, 2);
+  const outvoted = cluster.member(3);
+  diverge(cluster, outvoted);
+  assert.ok(cluster.world.runUntil(() => outvoted.status.isDisputed, 120_000));
+  cluster.stop(2);
+  cluster.world.runFor(120_000);
+  assert.ok(outvoted.status.isDisputed, "the silence of a member has ended the dispute");
+  diverge(cluster, first);
+  assert.ok(cluster.world.runUntil(() => !outvoted.status.isDisputed, 120_000));
+});
+
+test("a quorum of Quorate members repairs a diverged one while a member runs etcd", () => {
+  const cluster = TestCluster.started({ seed: 6, size: 5 });
+  putAndWait(cluster, "a");
+  restartAsEtcd(cluster, 1);
+  assert.ok(cluster.awaitApplied());
+  diverge(cluster, cluster.member(2));
+  cluster.world.runFor(60_000);
+  assert.equal(cluster.read(cluster.member(2), "a"), "new");
+  assert.ok(cluster.running.every(({ status }) => !status.isDisputed && !status.isQuarantined));
 });
