@@ -234,6 +234,12 @@ function resolverFlags(flags: FlagSet) {
 /** Defines the flags that affect request handling. */
 function serviceFlags(flags: FlagSet) {
   const namespace = flags.string("namespace", "", "prefix to add to all client keys");
+  const hasNamespaceLocks = flags.boolean(
+    "namespace-locks",
+    false,
+    "with --namespace, serve the Lock and Election services under the prefix instead of rejecting " +
+      "them; set this only if no etcd proxy serves the namespace",
+  );
   const leasingPrefix = flags.string(
     "experimental-leasing-prefix",
     "",
@@ -257,6 +263,7 @@ function serviceFlags(flags: FlagSet) {
   );
   return async () => ({
     namespace: namespace.value,
+    hasNamespaceLocks: hasNamespaceLocks.value,
     syncIntervalMs: milliseconds(syncInterval),
     leasingPrefix: checkedLeasingPrefix(leasingPrefix.value, namespace.value),
     isOrdered: isOrdered.value,

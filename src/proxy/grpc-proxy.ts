@@ -68,6 +68,8 @@ export interface GrpcProxyOptions {
   readonly tls: TlsOptions | undefined;
   /** The prefix to add to all keys, or "". */
   readonly namespace: string;
+  /** Serves the Lock and Election services under `namespace`, instead of rejecting them. */
+  readonly hasNamespaceLocks: boolean;
   /** The URL that MemberList reports. If it is "", MemberList is forwarded to the cluster. */
   readonly advertisedUrl: string;
   /** The prefix under which proxies register so that MemberList reports all of them, or "". */
@@ -281,7 +283,7 @@ export class GrpcProxy {
     if (path === Paths.Cluster.MemberList && this.#options.advertisedUrl !== "") {
       return this.#memberList();
     }
-    const rejection = namespaceError(path, this.#options.namespace);
+    const rejection = namespaceError(path, this.#options);
     if (rejection !== undefined) throw rejection;
     const translate = translationOf(path, this.#options.namespace);
     const translated = translate.request(bytes);
@@ -364,7 +366,7 @@ export class GrpcProxy {
   ): StreamHandler {
     const controller = new AbortController();
     const options = { ...callOptions, signal: controller.signal };
-    const rejection = namespaceError(path, this.#options.namespace);
+    const rejection = namespaceError(path, this.#options);
     const stream =
       rejection === undefined
         ? this.#upstream.stream({ path, encode: identity, decode: identity }, options)

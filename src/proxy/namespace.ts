@@ -14,14 +14,12 @@ export interface Translation {
   response(bytes: Uint8Array): Uint8Array;
 }
 
-/**
- * The methods whose messages contain keys. The name of a lock or election is also a key, so this
- * proxy adds the prefix to those names too. etcd's proxy does not.
- */
+const LOCK_METHODS: readonly string[] = [Paths.Lock, Paths.Election].flatMap(Object.values<string>);
+
+/** The methods whose messages contain keys. The name of a lock or election is also a key. */
 const METHODS_WITH_KEYS: ReadonlySet<string> = new Set([
   ...Object.values(Paths.KV),
-  ...Object.values(Paths.Lock),
-  ...Object.values(Paths.Election),
+  ...LOCK_METHODS,
   Paths.Watch.Watch,
   Paths.Lease.LeaseTimeToLive,
 ]);
@@ -36,9 +34,26 @@ const PASS_THROUGH: ReadonlySet<string> = new Set(
   ),
 );
 
-/** Returns the error for a method that would reach outside the namespace, else undefined. */
-export function namespaceError(path: string, prefix: string): RpcError | undefined {
-  if (prefix === "" || METHODS_WITH_KEYS.has(path)) return undefined;
+/**
+ * etcd's proxy forwards these methods without the prefix. Doing the same would let clients read and
+ * delete keys outside the namespace. Adding the prefix would grant a lock that a client of etcd's
+ * proxy holds, and only the operator knows whether there is such a proxy.
+ */
+const LOCKS_DISABLED = new RpcError(
+  Code.FailedPrecondition,
+  "a proxy with --namespace rejects the Lock and Election services, because etcd's proxy could " +
+    "grant the same lock under another key; once no etcd proxy serves this namespace, start the " +
+    "proxy with --namespace-locks",
+);
+
+/** Returns the error for a method that the proxy must not forward, else undefined. */
+export function namespaceError(
+  path: string,
+  { namespace, hasNamespaceLocks }: { namespace: string; hasNamespaceLocks: boolean },
+): RpcError | undefined {
+  if (namespace === "") return undefined;
+  if (!hasNamespaceLocks && LOCK_METHODS.includes(path)) return LOCKS_DISABLED;
+  if (METHODS_WITH_KEYS.has(path)) return undefined;
   const text = `${path} covers all keys, so a proxy with --namespace rejects it; connect to a member directly`;
   if (path === Paths.Maintenance.Snapshot) return new RpcError(Code.PermissionDenied, text);
   // A method that is not on the allowlist is one of Quorate's extensions. It is rejected with

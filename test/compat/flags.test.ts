@@ -38,7 +38,10 @@ test("the proxies have the same flags as etcd's", () => {
       const { stdout } = spawnSync(program, [proxy, "start", "--help"], { encoding: "utf8" });
       return [...stdout.matchAll(/^ {6}--[a-z0-9-]+/gm)].map(([flag]) => flag.trim());
     });
-    assert.deepEqual(ours, theirs);
+    assert.deepEqual(
+      ours!.filter((flag) => flag !== "--namespace-locks"),
+      theirs,
+    );
     assert.ok(ours!.includes("--listen-addr"), `${ours}`);
   }
 });

@@ -54,6 +54,7 @@ async function startProxy(
     upstreamTls: undefined,
     tls: undefined,
     namespace: "",
+    hasNamespaceLocks: false,
     advertisedUrl: options.resolverPrefix === undefined ? "" : address,
     maxRequestBytes: 1 << 21,
     maxResponseBytes: 2 ** 31 - 1,
@@ -592,8 +593,16 @@ function invoke(client: Client, path: string, request: object): Promise<Record<s
   return response as Promise<Record<string, unknown>>;
 }
 
-test("locks and elections stay inside the namespace", async () => {
+test("by default, a namespace rejects every method of locks and elections", async () => {
   const [client] = await startProxy({ namespace: "locks/" });
+  for (const path of [...Object.values(Paths.Lock), ...Object.values(Paths.Election)]) {
+    const expected = { code: Code.FailedPrecondition, message: /--namespace-locks/ };
+    await assert.rejects(invoke(client, path, { name: bytes("e") }), expected, path);
+  }
+});
+
+test("with --namespace-locks, locks and elections stay inside the namespace", async () => {
+  const [client] = await startProxy({ namespace: "locks/", hasNamespaceLocks: true });
   const outside = { key: bytes("foreign/key") };
   await member.client.kv.put({ ...outside, value: bytes("secret") });
   await assert.rejects(invoke(client, Paths.Election.Leader, { name: bytes("foreign") }), {
