@@ -9,7 +9,7 @@
 
 import type { X509Certificate } from "node:crypto";
 import { isIP, type LookupFunction, type OnReadOpts, Socket } from "node:net";
-import type { DetailedPeerCertificate, SecureContext } from "node:tls";
+import type { SecureContext, TLSSocket } from "node:tls";
 import { allocUninitialized } from "../base/alloc.ts";
 import { externalError } from "../base/assert.ts";
 import { endLoan } from "../base/loans.ts";
@@ -17,6 +17,7 @@ import { DnsError, TIMED_OUT } from "./dns-query.ts";
 import { nodeTls } from "./lazy-node.ts";
 import { certificateFromDer } from "./pem.ts";
 import { systemResolver } from "./resolver.ts";
+import { serverChainError } from "./tls/chains.ts";
 
 /** Idle time before TCP keepalive probes detect a host that has vanished. etcd uses the same. */
 export const TCP_KEEPALIVE_DELAY_MS = 30_000;
@@ -38,19 +39,23 @@ const SETUP_EVENTS: readonly (string | symbol)[] = ["lookup", "connect", "secure
 export type Target = { readonly host: string; readonly port: number } | { readonly path: string };
 
 export interface DialTls {
-  /** Default: Node's own CAs, and no client certificate. */
+  /** Default: no client certificate. */
   readonly secureContext?: SecureContext;
   /** The name to send as SNI, on which load balancers route. An IP address is not sent. */
   readonly serverName: string;
   readonly alpnProtocols?: string[];
+  /** "skip" accepts every certificate. */
+  readonly verify: ServerChecks | "skip";
+}
+
+interface ServerChecks {
+  /** The CAs that `secureContext` trusts. */
+  readonly cas: readonly X509Certificate[];
   /**
    * Returns why the server's certificate is rejected, or null. It is called once the chain has been
-   * verified, and before any application data is sent. `linked` also leads to the certificate's
-   * issuers. "skip" accepts every certificate.
+   * verified, and before any application data is sent.
    */
-  readonly verify:
-    | ((certificate: X509Certificate, linked: DetailedPeerCertificate) => string | null)
-    | "skip";
+  nameError(certificate: X509Certificate): string | null;
 }
 
 export interface ConnectOptions {
@@ -176,16 +181,16 @@ function tcpOptions(
 
 function connectTls(route: Target, tls: DialTls): Socket {
   const { secureContext, alpnProtocols, verify } = tls;
-  const socket = nodeTls().connect({
+  const socket: TLSSocket = nodeTls().connect({
     ...route,
     secureContext,
     ALPNProtocols: alpnProtocols,
     rejectUnauthorized: verify !== "skip",
-    checkServerIdentity: (_, peer) => {
-      const linked = peer as DetailedPeerCertificate;
-      // Deno passes a plain Uint8Array.
-      linked.raw = Buffer.from(linked.raw);
-      const reason = verify === "skip" ? null : verify(certificateFromDer(peer.raw), linked);
+    checkServerIdentity: (_, linked) => {
+      if (verify === "skip") return undefined;
+      const reason =
+        serverChainError({ linked, socket, cas: verify.cas }) ??
+        verify.nameError(certificateFromDer(Buffer.from(linked.raw)));
       return reason === null ? undefined : new Error(reason);
     },
   });

@@ -3,12 +3,10 @@
 // (The gRPC proxy verifies them anyway, on every connection.)
 
 import { once } from "node:events";
-import type { SecureContext } from "node:tls";
 import type { Logger } from "../base/log.ts";
-import { connectSocket, type DialTls } from "../net/connect.ts";
-import { cachedSecureContext } from "../net/grpc/client-tls.ts";
+import { connectSocket } from "../net/connect.ts";
+import { type ClientTls, cachedSecureContext, dialOptions } from "../net/grpc/client-tls.ts";
 import { discoverEndpoints, type SrvEndpoint } from "../net/srv-endpoints.ts";
-import { serverNameError } from "../net/tls/certificate-checks.ts";
 import { readTlsFile } from "../net/tls/read-tls-file.ts";
 
 /** How long an endpoint may take to complete the TLS handshake. etcd's dial timeout is the same. */
@@ -39,14 +37,15 @@ export async function discoverTrustedEndpoints(
   });
   log.info("discovered cluster from SRV", fieldsOf(found));
   if (isInsecure) return found;
-  const context =
-    trustedCaFile === "" ? undefined : cachedSecureContext({ ca: readTlsFile(trustedCaFile) });
+  const trust = trustedCaFile === "" ? undefined : { ca: readTlsFile(trustedCaFile) };
+  // An unusable bundle is an error of the command, not of each endpoint.
+  if (trust !== undefined) cachedSecureContext(trust);
   const problems = await Promise.all(
     found.map(async ({ url }) => {
       if (!url.startsWith("https:")) return `"${url}" is insecure`;
-      if (context === undefined) return undefined;
+      if (trust === undefined) return undefined;
       const describe = (error: Error): string => `"${url}" failed to dial (${error.message})`;
-      return verifyCertificate(url, domain, context).catch(describe);
+      return verifyCertificate(url, domain, trust).catch(describe);
     }),
   );
   const trusted = found.filter((_, at) => problems[at] === undefined);
@@ -63,18 +62,10 @@ export async function discoverTrustedEndpoints(
  *
  * @throws Error (rejects) if the endpoint is unreachable or its certificate is not trusted
  */
-async function verifyCertificate(
-  url: string,
-  domain: string,
-  secureContext: SecureContext,
-): Promise<void> {
+async function verifyCertificate(url: string, domain: string, trust: ClientTls): Promise<void> {
   // `URL` omits the default port.
   const { hostname, port } = new URL(url);
-  const tls = (): DialTls => ({
-    secureContext,
-    serverName: hostname,
-    verify: (certificate) => serverNameError(certificate, [domain, hostname]),
-  });
+  const tls = () => dialOptions(trust, hostname, [domain]);
   const socket = connectSocket({ host: hostname, port: Number(port || 443) }, { tls });
   const timer = setTimeout(() => socket.destroy(new Error("i/o timeout")), HANDSHAKE_TIMEOUT_MS);
   try {

@@ -1,16 +1,17 @@
 // Client-side TLS: the client certificate and the trusted CAs. An option given as a function is
 // evaluated for every connection, so certificates can be rotated without a restart.
 
+import type { X509Certificate } from "node:crypto";
 import type { Socket } from "node:net";
 import type { SecureContext, TLSSocket } from "node:tls";
 import { type ConnectOptions, connectSocket, type DialTls, type Target } from "../connect.ts";
 import { nodeTls } from "../lazy-node.ts";
 import { expiryError, serverNameError } from "../tls/certificate-checks.ts";
-import { isRoot, linkedChainViolation, verifyErrorOf } from "../tls/chains.ts";
-import { GO_SECURITY_LEVEL, makeContext, systemCas } from "../tls/context.ts";
+import { isRoot, verifyErrorOf } from "../tls/chains.ts";
+import { defaultCas, GO_SECURITY_LEVEL, makeContext, systemCas } from "../tls/context.ts";
 import { type KeyPair, parseCertificates, parseKeyPair } from "../tls/pem-files.ts";
 import { withFileNames } from "../tls/read-tls-file.ts";
-import { chainErrorText, verificationError } from "../tls/tls-error-text.ts";
+import { verificationError } from "../tls/tls-error-text.ts";
 import { arrangeCas, type TrustStore, trustAt } from "../tls/trust-store.ts";
 
 /** A certificate or key as PEM text. */
@@ -49,24 +50,11 @@ export function dialTls(
   tls: ClientTls,
   { alpnProtocol = "h2", onData }: DialOptions = {},
 ): Socket {
-  const { servername, rejectUnauthorized = true } = tls;
+  const { servername } = tls;
   const host = servername ?? ("host" in target ? target.host : socketHost(target.path));
   // On a Unix socket, a certificate for "localhost" is accepted too.
-  const names = servername === undefined && "path" in target ? ["localhost", host] : [host];
-  const options = (): DialTls => {
-    const { context, trust } = contextForDial(tls);
-    const verify: DialTls["verify"] = (certificate, linked) => {
-      const violation = linkedChainViolation(linked, trust?.cas ?? []);
-      if (violation === undefined) return serverNameError(certificate, names);
-      return chainErrorText(violation) ?? verificationError(violation);
-    };
-    return {
-      secureContext: context,
-      serverName: host,
-      alpnProtocols: [alpnProtocol],
-      verify: rejectUnauthorized ? verify : "skip",
-    };
-  };
+  const otherNames = servername === undefined && "path" in target ? ["localhost"] : [];
+  const options = () => ({ ...dialOptions(tls, host, otherNames), alpnProtocols: [alpnProtocol] });
   const socket = connectSocket(target, { tls: options, onData });
   // Go's message for an expired certificate has its date. The date is read before Node verifies
   // the certificate, because Node then destroys the connection. `getPeerCertificate` is avoided,
@@ -81,6 +69,27 @@ export function dialTls(
     const reason = error.code === "CERT_HAS_EXPIRED" ? expiryError(notAfter, Date.now()) : null;
     if (reason !== null) error.message = verificationError(reason);
   });
+}
+
+/**
+ * Returns the options for `connectSocket`. The certificate may have one of `otherNames` instead of
+ * `host`.
+ * @throws Error if a certificate or key is unreadable or unusable
+ */
+export function dialOptions(
+  tls: ClientTls,
+  host: string,
+  otherNames: readonly string[] = [],
+): DialTls {
+  const { context: secureContext, trust } = contextForDial(tls);
+  if (tls.rejectUnauthorized === false) return { secureContext, serverName: host, verify: "skip" };
+  const nameError = (certificate: X509Certificate) =>
+    serverNameError(certificate, [...otherNames, host]);
+  return {
+    secureContext,
+    serverName: host,
+    verify: { cas: trust?.cas ?? defaultCas(), nameError },
+  };
 }
 
 /** @throws Error without a `code`, so that a missing file is not reported as a network error */
@@ -135,12 +144,12 @@ function cachedContext(tls: ClientTls): CachedContext {
     tls.rejectUnauthorized !== false && process.execArgv.includes("--use-openssl-ca");
   const ca = trust?.pem ?? (needsCas ? systemCas() : undefined);
   const options = {
-    // As in Go, every certificate in the bundle is a trust anchor, even an intermediate CA.
-    allowPartialTrustChain: true,
     // Disable finite-field Diffie-Hellman (kDHE), because the lowered security level would allow
     // weak groups for it. Go does not support it either.
     ...(!USES_BORINGSSL && { ciphers: `${nodeTls().DEFAULT_CIPHERS}:!kDHE:${GO_SECURITY_LEVEL}` }),
-    ...(ca && { ca }),
+    // As in Go, every certificate in the bundle is a trust anchor, even an intermediate CA. Without
+    // a bundle, that option would make Node.js 20 forget NODE_EXTRA_CA_CERTS.
+    ...(ca && { ca, allowPartialTrustChain: true }),
     ...(pair && { cert: presentedChain(pair), key: pair.key }),
   };
   const context = withFileNames([certText, keyText], () => makeContext(options));

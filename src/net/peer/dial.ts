@@ -6,12 +6,14 @@
 
 import { Socket } from "node:net";
 import { parseEtcdUrl } from "../../base/urls.ts";
-import { connectSocket, type DialTls } from "../connect.ts";
+import { connectSocket } from "../connect.ts";
+import { type ClientTls, dialOptions } from "../grpc/client-tls.ts";
 import { joinHostPort } from "../resolver.ts";
-import { serverNameError } from "../tls/certificate-checks.ts";
 import type { PeerTls } from "./peer-tls.ts";
 
 const MAX_PORT = 65_535;
+/** A member without peer TLS flags can still dial an https:// URL. */
+const DEFAULT_TLS: ClientTls = {};
 /** As in Go, a URL with an empty port uses the scheme's default. */
 const DEFAULT_PORTS = { http: 80, https: 443 } as const;
 
@@ -75,16 +77,13 @@ export function dial(address: PeerAddress, options: DialOptions, hooks: DialHook
   const { host, port, socketPath: path, isSecure, invalidReason } = address;
   if (invalidReason !== null) return new Socket().destroy(new Error(invalidReason));
   const socket = connectSocket(path === null ? { host, port } : { path }, {
-    tls: isSecure ? () => options.tls?.clientOptions(host) ?? defaultTls(host) : undefined,
+    tls: isSecure
+      ? () => options.tls?.clientOptions(host) ?? dialOptions(DEFAULT_TLS, host)
+      : undefined,
     localAddress: options.localAddress,
     // Probes give up sooner than a lookup fails over to the next name server.
     completesLookup: true,
     onData: (bytes) => hooks.onData(bytes),
   });
   return socket.once(isSecure ? "secureConnect" : "connect", () => hooks.onReady());
-}
-
-/** A member without peer TLS flags can still dial an https:// URL. */
-function defaultTls(host: string): DialTls {
-  return { serverName: host, verify: (certificate) => serverNameError(certificate, [host]) };
 }

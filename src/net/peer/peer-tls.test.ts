@@ -6,7 +6,6 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
-import type { DetailedPeerCertificate } from "node:tls";
 import { revocationList } from "../../../test/support/net/authority.ts";
 import { mockDns } from "../../../test/support/net/name-server.ts";
 import {
@@ -384,9 +383,7 @@ test("a member dials only peers with an allowed name", () => {
     const { verify } = tls.clientOptions("127.0.0.1");
     assert.ok(verify !== "skip");
     const certificate = new X509Certificate(read(peer.certFile));
-    return (
-      verify(certificate, certificate.toLegacyObject() as DetailedPeerCertificate) ?? undefined
-    );
+    return verify.nameError(certificate) ?? undefined;
   };
   assert.equal(errorWith(["other"]), undefined);
   assert.equal(errorWith(["member"]), "client certificate authentication failed");

@@ -135,12 +135,12 @@ export class PeerTls {
   clientOptions(host: string): DialTls {
     const { isSelfSigned, serverName = "" } = this.#options;
     const names = serverName === "" ? [host] : [host, serverName];
-    const verify = (certificate: X509Certificate): string | null =>
+    const nameError = (certificate: X509Certificate): string | null =>
       serverNameError(certificate, names) ?? allowlistError(certificate, this.#options);
     return {
       secureContext: this.currentContext(),
       serverName: host,
-      verify: isSelfSigned ? "skip" : verify,
+      verify: isSelfSigned ? "skip" : { cas: this.#context.trustedCas(), nameError },
     };
   }
 }

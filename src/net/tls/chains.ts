@@ -1,13 +1,13 @@
-// Relates certificates to the CAs that signed them, for reports, configuration checks and
-// revocation. Nothing here admits a chain that OpenSSL has rejected.
+// Relates certificates to the CAs that signed them, for outgoing connections, reports,
+// configuration checks and revocation. Nothing here admits a chain that OpenSSL has rejected.
 
 import type { X509Certificate } from "node:crypto";
-import type { DetailedPeerCertificate, TLSSocket } from "node:tls";
+import type { DetailedPeerCertificate, PeerCertificate, TLSSocket } from "node:tls";
 import { KeyedMap } from "../../base/keyed-map.ts";
 import { certificateFromDer } from "../pem.ts";
-import { type ChainViolation, chainViolation } from "./chain-rules.ts";
+import { chainViolation } from "./chain-rules.ts";
 import { readCertificates } from "./pem-files.ts";
-import { errorNameOf } from "./tls-error-text.ts";
+import { chainErrorText, errorNameOf, verificationError } from "./tls-error-text.ts";
 
 /**
  * Real chains are shorter, and a client could otherwise make us verify a hundred signatures.
@@ -34,9 +34,9 @@ export function peerChain(socket: TLSSocket): X509Certificate[] {
   );
 }
 
-function linksOf(first: DetailedPeerCertificate | undefined): DetailedPeerCertificate[] {
+function linksOf(first: PeerCertificate): DetailedPeerCertificate[] {
   const links: DetailedPeerCertificate[] = [];
-  let link = first;
+  let link = first as DetailedPeerCertificate | undefined;
   while (link?.raw !== undefined && links.length < MAX_CHAIN_LENGTH) {
     links.push(link);
     link = link.issuerCertificate === link ? undefined : link.issuerCertificate;
@@ -44,17 +44,82 @@ function linksOf(first: DetailedPeerCertificate | undefined): DetailedPeerCertif
   return links;
 }
 
+/** The other side of a handshake whose chain OpenSSL has accepted. */
+interface VerifiedPeer {
+  /** The result of `getPeerCertificate(true)`. */
+  readonly linked: PeerCertificate;
+  /** Without the socket, a chain that was sent out of order may be rejected. */
+  readonly socket: TLSSocket | undefined;
+  /** The CAs that OpenSSL trusts, in its order. */
+  readonly cas: readonly X509Certificate[];
+}
+
 /**
- * Applies `chainViolation` without the FFI, to a verified chain as Node has linked it. The chain
- * ends at the first of the trusted `cas`.
+ * Applies chain-rules.ts with Node's public API alone, and returns OpenSSL's name for the error.
+ *
+ * Node does not reveal the path that OpenSSL has verified. It links certificates by name, so the
+ * other side can insert look-alikes without constraints, or end the links early by its order. The
+ * path is therefore built again, and is rejected unless its signatures lead to a trusted CA.
  */
-export function linkedChainViolation(
-  first: DetailedPeerCertificate,
+export function chainRuleError({ linked, socket, cas }: VerifiedPeer): string | undefined {
+  const nowMs = Date.now();
+  // Deno passes a plain Uint8Array.
+  const links = linksOf(linked).map(({ raw }) => certificateFromDer(Buffer.from(raw)));
+  // OpenSSL skips an expired issuer, so the links that follow it say nothing about its path.
+  const invalidAt = links.findIndex((link) => !isValidAt(link, nowMs));
+  const path =
+    signedPath(invalidAt < 0 ? links : links.slice(0, invalidAt), cas, nowMs) ??
+    signedPath(sentCertificates(socket), cas, nowMs);
+  return path ? chainViolation(path.map(({ raw }) => raw)) : "UNABLE_TO_GET_ISSUER_CERT";
+}
+
+/** Returns why an outgoing connection must reject a server's chain, in Go's words, or null. */
+export function serverChainError(server: VerifiedPeer): string | null {
+  const code = chainRuleError(server);
+  return code === undefined ? null : (chainErrorText(code) ?? verificationError(code));
+}
+
+/**
+ * Returns the path from `sent[0]` to one of `cas`. Like OpenSSL, each step takes the first valid
+ * issuer by name, prefers a trusted one, and does not backtrack.
+ */
+function signedPath(
+  sent: readonly X509Certificate[],
   cas: readonly X509Certificate[],
-): ChainViolation | undefined {
-  const chain = linksOf(first).map(({ raw }) => raw);
-  const anchorAt = chain.findIndex((der) => cas.some(({ raw }) => raw.equals(der)));
-  return chainViolation(anchorAt < 0 ? chain : chain.slice(0, anchorAt + 1));
+  nowMs: number,
+): X509Certificate[] | undefined {
+  const path = sent.slice(0, 1);
+  const candidates = [...cas, ...sent];
+  // The iteration also visits what is added meanwhile.
+  for (const link of path) {
+    if (cas.some(({ raw }) => raw.equals(link.raw))) return path;
+    const issuer = candidates.find(
+      (other) => link.checkIssued(other) && isValidAt(other, nowMs) && !path.includes(other),
+    );
+    if (issuer === undefined || !link.verify(issuer.publicKey)) break;
+    path.push(issuer);
+  }
+  return undefined;
+}
+
+/** Only a last resort, because it leaks memory (see `peerChain`). */
+function sentCertificates(socket: TLSSocket | undefined): X509Certificate[] {
+  const sent: X509Certificate[] = [];
+  let link = socket?.getPeerX509Certificate?.();
+  for (; link !== undefined && sent.length < MAX_CHAIN_LENGTH; link = link.issuerCertificate) {
+    sent.push(link);
+  }
+  return sent;
+}
+
+/** Returns the Unix times at which a certificate becomes valid, and becomes invalid. */
+export function validityOf({ validFrom, validTo }: X509Certificate): [number, number] {
+  return [Date.parse(validFrom), Date.parse(validTo)];
+}
+
+export function isValidAt(certificate: X509Certificate, nowMs: number): boolean {
+  const [fromMs, untilMs] = validityOf(certificate);
+  return fromMs <= nowMs && nowMs < untilMs;
 }
 
 /**

@@ -2,10 +2,11 @@
 
 import type { X509Certificate } from "node:crypto";
 import type { SecureContext, SecureContextOptions } from "node:tls";
+import { KeyedSet } from "../../base/keyed-map.ts";
 import { nodeCrypto, nodeTls } from "../lazy-node.ts";
 import { decodePem, encodePem } from "../pem.ts";
 import type { TlsOptions } from "./options.ts";
-import { caPem, parseKeyPair, readCertificates } from "./pem-files.ts";
+import { caPem, parseCertificates, parseKeyPair, readCertificates } from "./pem-files.ts";
 import { readTlsFile } from "./read-tls-file.ts";
 import { arrangeCas, type TrustHints, type TrustStore } from "./trust-store.ts";
 
@@ -135,8 +136,39 @@ export function systemCas(): Buffer {
   return Buffer.from(systemCaBlocks().join("\n"));
 }
 
+/** By Node's own list, which a program can replace. */
+const defaultCasCache = new WeakMap<readonly string[], X509Certificate[]>();
+
+/**
+ * Returns every CA that Node may trust in a context without `ca`. Whether it uses its own list or
+ * the system's depends on how it was built and started, and Node.js 20 does not tell.
+ */
+export function defaultCas(): readonly X509Certificate[] {
+  const tls: { rootCertificates: readonly string[]; getCACertificates?(): string[] } = nodeTls();
+  const own = tls.getCACertificates?.() ?? tls.rootCertificates;
+  if (!defaultCasCache.has(own)) {
+    const blocks = new KeyedSet([
+      ...decodePem(Buffer.from(own.join("\n"))).map(encodePem),
+      ...(readCaBlocks([process.env["NODE_EXTRA_CA_CERTS"] ?? ""]) ?? []),
+      ...systemCaBlocks(),
+    ]);
+    defaultCasCache.set(own, parseCas([...blocks]));
+  }
+  return defaultCasCache.get(own)!;
+}
+
+/** Returns the certificates in Node's option `ca`. Like Go, it skips what it cannot parse. */
+export function parseCas(ca: readonly (Buffer | string)[]): X509Certificate[] {
+  return ca.flatMap((pem) => parseCertificates(Buffer.from(pem), { skipsMalformed: true }));
+}
+
 function systemCaBlocks(): string[] {
-  for (const path of systemCaPaths()) {
+  return readCaBlocks(systemCaPaths()) ?? [...nodeTls().rootCertificates];
+}
+
+/** Returns the certificates of the first readable file. */
+function readCaBlocks(paths: readonly string[]): string[] | undefined {
+  for (const path of paths) {
     try {
       return decodePem(readTlsFile(path))
         .filter(({ label }) => label.endsWith("CERTIFICATE"))
@@ -145,7 +177,7 @@ function systemCaBlocks(): string[] {
       // Try the next location.
     }
   }
-  return [...nodeTls().rootCertificates];
+  return undefined;
 }
 
 // The code below translates Go's (IANA) cipher suite names into OpenSSL's, for --cipher-suites.

@@ -7,13 +7,19 @@
 
 import type { X509Certificate } from "node:crypto";
 import type { SecureContext } from "node:tls";
+import { pushAll } from "../../base/lists.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import { WatchedFiles } from "../watched-files.ts";
 import { installChainVerifier } from "./chain-verifier.ts";
-import { type ContextOptions, contextOptions, makeContext, systemCaPaths } from "./context.ts";
+import {
+  type ContextOptions,
+  contextOptions,
+  makeContext,
+  parseCas,
+  systemCaPaths,
+} from "./context.ts";
 import type { TlsOptions } from "./options.ts";
-import { parseCertificates } from "./pem-files.ts";
 import { trustAt } from "./trust-store.ts";
 
 /** What happens to the other side's certificate. */
@@ -34,8 +40,8 @@ interface PartialContext {
   readonly context: SecureContext;
   /** CAs not yet added to the context. */
   readonly pendingCas: (Buffer | string)[];
-  /** The certificates in `options.ca`, once `trustedCas` has parsed them. */
-  systemCas?: readonly X509Certificate[];
+  /** CAs already added. */
+  readonly cas: X509Certificate[];
 }
 
 export class ReloadingTlsContext {
@@ -45,7 +51,7 @@ export class ReloadingTlsContext {
   #loaded: PartialContext;
   /** `#loaded`, or its successor for the present time. */
   #newest: PartialContext;
-  #completeContext: SecureContext;
+  #complete: PartialContext;
 
   /** @throws Error if a file is unusable, or if the chain verifier cannot be installed */
   constructor(tls: TlsOptions, settings: ContextSettings) {
@@ -71,7 +77,7 @@ export class ReloadingTlsContext {
     this.#newest = this.#loaded;
     // There is no old context to use in the meantime, so add all CAs synchronously.
     while (this.#newest.pendingCas.length > 0) addNextCa(this.#newest);
-    this.#completeContext = this.#newest.context;
+    this.#complete = this.#newest;
   }
 
   /** Returns the same context as before until a file or the validity of a CA changes. */
@@ -82,17 +88,12 @@ export class ReloadingTlsContext {
       this.#switchTo(loaded);
     }
     this.#followClock();
-    return this.#completeContext;
+    return this.#complete.context;
   }
 
-  /** Returns the CAs of the newest context. */
+  /** Returns the CAs of the context that `current` has returned. */
   trustedCas(): readonly X509Certificate[] {
-    const { trust, ca } = this.#newest.options;
-    if (trust !== undefined) return trust.cas;
-    this.#newest.systemCas ??= parseCertificates(Buffer.from(ca.join("\n")), {
-      skipsMalformed: true,
-    });
-    return this.#newest.systemCas;
+    return this.#complete.cas;
   }
 
   /** Reads no file, because the files may be unusable at the moment. */
@@ -107,7 +108,8 @@ export class ReloadingTlsContext {
   #create(options: ContextOptions): PartialContext {
     const context = makeContext({ ...options, ca: options.ca.slice(0, 1) });
     if (this.#settings.remote !== "not-requested") installChainVerifier(context);
-    return { options, context, pendingCas: options.ca.slice(1) };
+    const cas = options.trust?.cas.slice() ?? parseCas(options.ca.slice(0, 1));
+    return { options, context, cas, pendingCas: options.ca.slice(1) };
   }
 
   #switchTo(partial: PartialContext): void {
@@ -118,7 +120,7 @@ export class ReloadingTlsContext {
   #addPendingCas(partial: PartialContext): void {
     // The files have changed again, and a newer context is being built.
     if (partial !== this.#newest) return;
-    if (partial.pendingCas.length === 0) this.#completeContext = partial.context;
+    if (partial.pendingCas.length === 0) this.#complete = partial;
     else {
       addNextCa(partial);
       this.#settings.clock.jobs.internal.enqueue(() => this.#addPendingCas(partial));
@@ -126,7 +128,9 @@ export class ReloadingTlsContext {
   }
 }
 
-function addNextCa({ context, pendingCas }: PartialContext): void {
+function addNextCa({ context, cas, pendingCas }: PartialContext): void {
+  const pem = pendingCas.pop()!;
+  pushAll(cas, parseCas([pem]));
   // Node's types do not describe the native part of a context.
-  (context.context as { addCACert(pem: Buffer | string): void }).addCACert(pendingCas.pop()!);
+  (context.context as { addCACert(pem: Buffer | string): void }).addCACert(pem);
 }

@@ -3,10 +3,8 @@
 
 import { duplexPair } from "node:stream";
 import { connect, createServer, type SecureContextOptions, type TLSSocket } from "node:tls";
-import { linkedChainViolation } from "./chains.ts";
-import type { TrustStore } from "./trust-store.ts";
-
-type TrialSide = SecureContextOptions & { readonly trust?: TrustStore | undefined };
+import { chainRuleError } from "./chains.ts";
+import { parseCas } from "./context.ts";
 
 /** OpenSSL's error name for the certificate of each side, or undefined if it was accepted. */
 interface TrialResult {
@@ -18,11 +16,18 @@ interface TrialResult {
  * Connects two sides that verify each other's chain. Host names are not checked.
  * @throws Error if the handshake fails for another reason, such as no common cipher suite
  */
-export async function trialHandshake(server: TrialSide, client: TrialSide): Promise<TrialResult> {
+export async function trialHandshake(
+  server: SecureContextOptions,
+  client: SecureContextOptions,
+): Promise<TrialResult> {
   const [serverEnd, clientEnd] = duplexPair();
-  const errorOf = (socket: TLSSocket, { trust }: TrialSide): string | undefined =>
+  const errorOf = (socket: TLSSocket, { ca = [] }: SecureContextOptions): string | undefined =>
     socket.authorized
-      ? linkedChainViolation(socket.getPeerCertificate(true), trust?.cas ?? [])
+      ? chainRuleError({
+          linked: socket.getPeerCertificate(true),
+          socket,
+          cas: parseCas([ca].flat()),
+        })
       : String(socket.authorizationError);
   try {
     const [accepted, dialed] = await Promise.all([

@@ -17,7 +17,7 @@
 
 import type { X509Certificate } from "node:crypto";
 import { maxOf, minOf } from "../../base/lists.ts";
-import { isRoot, isSignedBy, keyIdOf, subjectText } from "./chains.ts";
+import { isRoot, isSignedBy, isValidAt, keyIdOf, subjectText, validityOf } from "./chains.ts";
 import { caPem } from "./pem-files.ts";
 
 /**
@@ -108,16 +108,6 @@ function arrange(listed: readonly X509Certificate[], hints: TrustHints): TrustSt
     listed,
     ownChain,
   };
-}
-
-/** Returns the Unix times at which a certificate becomes valid, and becomes invalid. */
-function validityOf({ validFrom, validTo }: X509Certificate): [number, number] {
-  return [Date.parse(validFrom), Date.parse(validTo)];
-}
-
-function isValidAt(certificate: X509Certificate, nowMs: number): boolean {
-  const [fromMs, untilMs] = validityOf(certificate);
-  return fromMs <= nowMs && nowMs < untilMs;
 }
 
 /** Reports whether `ca` lacks the CA flag, which an issuer needs, and a copy in `cas` has it. */

@@ -10,7 +10,7 @@ import { silentLogger } from "../../../src/base/log.ts";
 import { processConfigDeps } from "../../../src/daemon/load-config.ts";
 import { validate } from "../../../src/daemon/validate.ts";
 import { NodeClock } from "../../../src/io/node-clock.ts";
-import { cachedSecureContext } from "../../../src/net/grpc/client-tls.ts";
+import { dialOptions } from "../../../src/net/grpc/client-tls.ts";
 import { contextOptions } from "../../../src/net/tls/context.ts";
 import { ReloadingTlsContext } from "../../../src/net/tls/reloading-context.ts";
 import { generateCert, type PemPair } from "../../../src/net/tls/self-cert.ts";
@@ -37,9 +37,10 @@ function filesOf({ cert, key }: PemPair, ...cas: PemPair[]) {
 }
 type Files = ReturnType<typeof filesOf>;
 
-async function accepts(secureContext: SecureContext, remote: PemPair): Promise<boolean> {
+/** Without `ca`, which lists the CAs of `secureContext`, only the context itself decides. */
+async function accepts(secureContext: SecureContext, remote: PemPair, ca = remote.cert) {
   const server = contextOptions(filesOf(remote), /* verifiesRemote */ false);
-  const result = await trialHandshake(server, { secureContext } as SecureContextOptions);
+  const result = await trialHandshake(server, { secureContext, ca } as SecureContextOptions);
   return result.serverCertError === undefined;
 }
 
@@ -80,8 +81,10 @@ async function validated(files: Files, port: "peer" | "client" = "peer"): Promis
 async function assertWorks(leaf: PemPair, ...cas: PemPair[]): Promise<void> {
   const files = filesOf(leaf, ...cas);
   assert.ok(await accepts(memberContext(files).current(), leaf), "a member rejects it");
-  const client = cachedSecureContext({ ...leaf, ca: readFileSync(files.trustedCaFile) });
-  assert.ok(await accepts(client, leaf), "etcdctl rejects it");
+  const tls = { ...leaf, ca: readFileSync(files.trustedCaFile) };
+  const { secureContext, verify } = dialOptions(tls, "localhost");
+  assert.ok(verify !== "skip");
+  assert.ok(await accepts(secureContext!, leaf, verify.cas.join("")), "etcdctl rejects it");
   assert.match(await validated(files), /^0 /);
 }
 

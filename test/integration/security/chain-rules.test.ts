@@ -1,18 +1,26 @@
-// Chains that OpenSSL would accept, and that Go judges by further rules. A member and a client must
-// both give Go's verdict.
+// Chains that OpenSSL would accept, and that Go judges by further rules. A member's ports and every
+// kind of outgoing connection must give Go's verdict, however the other side arranges its chain.
 
 import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
 import { once } from "node:events";
+import { createServer as createHttpsServer } from "node:https";
 import { type AddressInfo, createServer } from "node:net";
+import type { Writable } from "node:stream";
 import { type TestContext, test } from "node:test";
-import { connect, createServer as createTlsServer } from "node:tls";
+import { connect } from "node:tls";
+import { promisify } from "node:util";
 import { silentLogger } from "../../../src/base/log.ts";
 import { NodeClock } from "../../../src/io/node-clock.ts";
+import { connectSocket } from "../../../src/net/connect.ts";
 import { dialTls } from "../../../src/net/grpc/client-tls.ts";
+import { PeerTls } from "../../../src/net/peer/peer-tls.ts";
 import { TlsAcceptor } from "../../../src/net/tls/acceptor.ts";
 import { HandshakeQueue } from "../../../src/net/tls/handshake-queue.ts";
 import type { PemPair } from "../../../src/net/tls/self-cert.ts";
+import { tlsErrorText } from "../../../src/net/tls/tls-error-text.ts";
 import { fileWith, issue } from "../../support/net/openssl-certificates.ts";
+import { findRoot } from "../../support/repository.ts";
 
 const CA = "basicConstraints=CA:TRUE\n";
 const SIGNS = "keyUsage=digitalSignature,keyCertSign";
@@ -87,6 +95,9 @@ const CASES: readonly (readonly [title: string, verdict: RegExp, ...chain: strin
 ];
 
 const own = issue("own", names());
+const HTTP = { alpnProtocol: "http/1.1" };
+// The S3 agent must reach the local server directly.
+process.env["no_proxy"] = "*";
 
 async function memberVerdict(t: TestContext, leaf: PemPair, ca: string): Promise<string> {
   const clock = new NodeClock();
@@ -109,13 +120,32 @@ async function memberVerdict(t: TestContext, leaf: PemPair, ca: string): Promise
   return new Promise((resolve) => (decide = resolve));
 }
 
-async function clientVerdict(t: TestContext, leaf: PemPair, ca: string): Promise<string> {
-  const server = createTlsServer(leaf, (socket) => socket.on("error", () => {}).resume());
+async function serve(t: TestContext, leaf: PemPair): Promise<{ host: string; port: number }> {
+  const server = createHttpsServer(leaf, (_, response) => response.end());
   await once(server.listen(0, "127.0.0.1"), "listening");
-  const { port } = server.address() as AddressInfo;
-  const socket = dialTls({ host: "127.0.0.1", port }, { ca });
-  t.after(() => [socket.destroy(), server.close()]);
-  return once(socket, "secureConnect").then(() => "accepted", String);
+  t.after(() => server.close().closeAllConnections());
+  return { host: "127.0.0.1", port: (server.address() as AddressInfo).port };
+}
+
+async function verdictOf(connection: Writable, event = "secureConnect"): Promise<string> {
+  const textOf = (error: Error) => tlsErrorText(error) ?? error.message;
+  const verdict = await once(connection, event).then(() => "accepted", textOf);
+  connection.on("error", () => {}).destroy();
+  return verdict;
+}
+
+async function assertVerdict(t: TestContext, leaf: PemPair, ca: string, verdict: RegExp) {
+  assert.match(await memberVerdict(t, leaf, ca), verdict, "a member's port");
+  const target = await serve(t, leaf);
+  assert.match(await verdictOf(dialTls(target, { ca }, HTTP)), verdict, "a client");
+
+  const files = { certFile: "", keyFile: "", trustedCaFile: fileWith(ca) };
+  const peer = new PeerTls(
+    { ...files, isSelfSigned: false, skipClientSanVerification: false },
+    { clock: new NodeClock(), log: silentLogger },
+  );
+  const toPeer = connectSocket(target, { tls: () => peer.clientOptions(target.host) });
+  assert.match(await verdictOf(toPeer), verdict, "a peer");
 }
 
 function issueChain(extensions: readonly string[]): PemPair[] {
@@ -135,13 +165,75 @@ for (const [title, verdict, ...extensions] of CASES) {
   test(`${title} is ${verdict === OK ? "accepted" : "rejected"}`, async (t) => {
     const chain = issueChain(extensions);
     const [leaf, ca] = [presented(chain), chain.at(-1)!.cert];
-    assert.match(await memberVerdict(t, leaf, ca), verdict);
-    assert.match(await clientVerdict(t, leaf, ca), verdict);
+    await assertVerdict(t, leaf, ca, verdict);
   });
 }
 
 test("the rules end at the first trusted CA", async (t) => {
   const chain = issueChain([CA, STRICT, names()]);
-  assert.match(await memberVerdict(t, presented(chain), chain[1]!.cert), OK);
-  assert.match(await clientVerdict(t, presented(chain), chain[1]!.cert), OK);
+  await assertVerdict(t, presented(chain), chain[1]!.cert, OK);
+});
+
+const UNTRUSTED = /unknown authority/;
+
+/** Returns the first certificate, with the others as its chain in the given order. */
+function sending(leaf: PemPair, ...issuers: PemPair[]): PemPair {
+  return { key: leaf.key, cert: [leaf, ...issuers].map(({ cert }) => cert).join("") };
+}
+
+test("a copy of the root without its constraints changes nothing", async (t) => {
+  const root = issue("root", excludes("db.x.test"));
+  const copy = issue("root", CA, { key: root.key });
+  const leafFor = (name: string) => sending(issue("leaf", names(name), { by: root }), copy);
+  await assertVerdict(t, leafFor("*.x.test"), root.cert, EXCLUDED);
+  await assertVerdict(t, leafFor("*.y.test"), root.cert, OK);
+});
+
+test("an expired copy of an intermediate CA changes nothing", async (t) => {
+  const root = issue("root", CA);
+  const middle = issue("middle", STRICT, { by: root });
+  const expired = issue("middle", CA, { by: root, key: middle.key, flags: "-days -1" });
+  const leafWith = (more: string) =>
+    sending(issue("leaf", names() + more, { by: middle }), expired, middle);
+  await assertVerdict(t, leafWith(""), root.cert, NO_POLICY);
+  await assertVerdict(t, leafWith(policy("1.2.3")), root.cert, OK);
+});
+
+test("the order of the intermediate CAs changes nothing", async (t) => {
+  for (const [name, verdict] of [
+    ["*.x.test", EXCLUDED],
+    ["*.y.test", OK],
+  ] as const) {
+    const [leaf, lower, upper, root] = issueChain([CA, excludes("db.x.test"), CA, names(name)]);
+    await assertVerdict(t, sending(leaf!, upper!, lower!), root!.cert, verdict);
+  }
+});
+
+test("a client rejects a chain whose path it cannot see", async (t) => {
+  const [leaf, lower, upper, root] = issueChain([CA, excludes("db.x.test"), CA, names("*.x.test")]);
+  const padding = Array.from({ length: 12 }, () => own);
+  const target = await serve(t, sending(leaf!, ...padding, upper!, lower!));
+  const socket = dialTls(target, { ca: root!.cert }, HTTP);
+  assert.match(await verdictOf(socket), UNTRUSTED);
+});
+
+test("the rules also apply with the default CAs", async (t) => {
+  const root = issue("root", excludes("db.x.test"));
+  const copy = issue("root", CA, { key: root.key });
+  const env = { ...process.env, NODE_EXTRA_CA_CERTS: fileWith(root.cert) };
+  const module = new URL("../../../src/net/peer/dial.ts", import.meta.url);
+  for (const [name, verdict] of [
+    ["*.x.test", EXCLUDED],
+    ["*.y.test", OK],
+  ] as const) {
+    const target = await serve(t, sending(issue("leaf", names(name), { by: root }), copy));
+    const address = { ...target, socketPath: null, isSecure: true, invalidReason: null };
+    const script = `const { dial } = await import("${module}");
+      const report = (text) => [process.stdout.write(text), socket.destroy()];
+      const socket = dial(${JSON.stringify(address)}, {}, { onReady: () => report("accepted") });
+      socket.on("error", ({ message }) => report(message));`;
+    const args = ["--import", "./tools/register.js", "--input-type=module", "--eval", script];
+    const options = { env, cwd: findRoot() };
+    assert.match((await promisify(execFile)(process.execPath, args, options)).stdout, verdict);
+  }
 });
