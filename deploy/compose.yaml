@@ -1,5 +1,8 @@
 # A three-member cluster on one host, for development and tests. It has no TLS, so its client ports
 # are published only on 127.0.0.1. See "Docker Compose" in docs/guides/install.md.
+#
+# After the first `docker compose up`, create the cluster with `docker compose exec etcd1 etcd init`.
+# No service runs that command, because it would then create an empty cluster if the volumes were lost.
 name: quorate
 
 x-member: &member

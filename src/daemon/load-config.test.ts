@@ -11,6 +11,7 @@ import { type LogLine, recordingLogger } from "../../test/support/recording-logg
 import { temporaryDirectory } from "../../test/support/temporary-directory.ts";
 import { ETCD_VERSION } from "../base/etcd-version.ts";
 import { type Fields, silentLogger } from "../base/log.ts";
+import { shellWord } from "../base/printable.ts";
 import { environmentName } from "../config/flag.ts";
 import { FLAGS, IGNORED_FLAGS } from "../config/flags.ts";
 import { NodeClock } from "../io/node-clock.ts";
@@ -987,10 +988,11 @@ test("--auto-join requires authenticated peers and an explicit initial cluster",
     assert.match(await errorOf(validArgs("--auto-join", ...flags)), /requires authenticated peers/);
   }
   const secured = await load(validArgs("--auto-join", https, ...pair, ca));
+  const listed = shellWord(secured.loaded!.config.initialCluster);
   assert.deepEqual(secured.loaded?.autoJoin, {
     secret: undefined,
     peerUrls: ["http://127.0.0.1:21311"],
-    mayBootstrap: true,
+    initCommand: `etcd init --initial-cluster=${listed} ${[...pair, ca].join(" ")}`,
   });
 });
 

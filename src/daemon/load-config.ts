@@ -173,8 +173,8 @@ async function findAliasUrls(config: EtcdConfig, resolve: Resolve): Promise<stri
   }
 }
 
-/** Parses the flags. Returns the first positional argument, if any. */
-function readCommandLine(deps: ConfigDeps, values: FlagValues): string | undefined {
+/** Parses the flags. Returns the first positional argument, if any. @throws StartupAborted */
+export function readCommandLine(deps: ConfigDeps, values: FlagValues): string | undefined {
   const parsed = parseCommandLine(deps.args, values);
   if (parsed.kind === "help") {
     deps.stderr(USAGE);
@@ -193,7 +193,7 @@ function readCommandLine(deps: ConfigDeps, values: FlagValues): string | undefin
 }
 
 /** @throws ParseError, FileUrlError, FlagConflictError */
-async function applyFileOrEnvironment(
+export async function applyFileOrEnvironment(
   environment: Environment,
   values: FlagValues,
   log: Logger,

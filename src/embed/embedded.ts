@@ -24,7 +24,10 @@ export interface StartOptions {
    * Client port of the first member; the others use the following ports. Default: any free ports.
    */
   readonly port?: number | undefined;
-  /** Additional `etcd` flags for each member, such as `--quota-backend-bytes=100000000`. */
+  /**
+   * Additional `etcd` flags for each member, such as `--quota-backend-bytes=100000000`. With
+   * `--auto-join`, `startEtcd` also does the work of `etcd init`.
+   */
   readonly flags?: readonly string[] | undefined;
   /** Receives the members' log lines. Default: nothing is logged. */
   readonly log?: ((line: LogLine) => void) | undefined;

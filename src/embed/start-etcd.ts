@@ -81,6 +81,7 @@ export async function startEtcd(options: StartOptions = {}): Promise<EmbeddedClu
   if (tempDir !== undefined && !isOnTempDisk) rmdirSync(tempDir);
   const dataDir = options.dataDir ?? tempDir!;
   const ports = new PortReservations();
+  const startup = new AbortController();
   let cluster: StartedCluster | undefined;
   try {
     const urls = await reserveUrls(options, ports);
@@ -109,15 +110,28 @@ export async function startEtcd(options: StartOptions = {}): Promise<EmbeddedClu
       return new StartedMember({ name, endpoint: client, flags, disk, bind, log: options.log });
     });
     cluster = new StartedCluster(members, tempDir);
-    await Promise.all(members.map((member) => member.start()));
+    const started = members.map((member) => member.start());
+    const hasAutoJoin = common.some((flag) => /^--?auto-join(=|$)/.test(flag));
+    await Promise.all([...started, hasAutoJoin && init(common, startup.signal)]);
     return cluster;
   } catch (error) {
     // Stop the other members, which may still be waiting for the one that has failed.
     await cluster?.stop();
     throw error;
   } finally {
+    startup.abort();
     ports.release();
   }
+}
+
+/** Sends the request that empty members with --auto-join wait for. It has no effect on others. */
+async function init(flags: readonly string[], signal: AbortSignal): Promise<void> {
+  const { runInit } = await import("../daemon/init.ts");
+  let lastLine = "";
+  // Members respond only after they have loaded their data, which has no time limit.
+  const args = ["--allow-existing", "--timeout=24h", ...flags];
+  const deps = embeddedConfigDeps(args, new MemoryDisk(), (line) => (lastLine = line.message));
+  if ((await runInit(deps, signal)) !== 0) throw new MemberFailure(lastLine);
 }
 
 interface MemberUrls {

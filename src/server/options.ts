@@ -73,8 +73,8 @@ export interface AutoJoinOptions {
    * addresses. For example, a pod may advertise its IP address and be listed by its host name.
    */
   readonly aliasUrls?: readonly string[] | undefined;
-  /** False with --initial-cluster-state=existing. */
-  readonly mayBootstrap: boolean;
+  /** The `etcd init` command line that an empty member logs. */
+  readonly initCommand?: string | undefined;
 }
 
 /**

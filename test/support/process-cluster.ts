@@ -123,6 +123,7 @@ export class ProcessCluster {
     const cluster = await ProcessCluster.create(directory, programs, options);
     for (const member of cluster.members) member.start();
     try {
+      if (options.flags?.includes("--auto-join")) await cluster.members[0]!.init();
       await cluster.untilHealthy();
     } catch (error) {
       await cluster.close();
@@ -515,6 +516,12 @@ export class ClusterMember {
       env: this.env,
       ...this.spawnOptions,
     });
+  }
+
+  /** Runs `etcd init` with this member's flags. Rejects unless it exits with 0. */
+  async init(): Promise<void> {
+    const flags = [...this.#bootstrapFlags, ...this.#tlsFlags(), ...this.#clusterFlags];
+    await promisify(execFile)(this.config.program, ["init", ...flags], { env: this.env });
   }
 
   signal(signal: NodeJS.Signals): void {

@@ -42,6 +42,12 @@ async function run(signals: StopSignals): Promise<void> {
     if (code !== 0) throw new StartupAborted(code);
     return;
   }
+  if (args[0] === "init") {
+    // An interrupted run has failed. As PID 1, the process would otherwise exit with 0.
+    signals.onStop(() => process.exit(1));
+    const { runInit } = await import("../../daemon/init.ts");
+    throw new StartupAborted(await runInit(processConfigDeps(args.slice(1))));
+  }
   if (args[0] === "validate") {
     const { runValidate } = await import("./validate-command.ts");
     throw new StartupAborted(await runValidate(args.slice(1)));

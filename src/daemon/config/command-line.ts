@@ -64,12 +64,26 @@ function trySetFlag(flag: ServerFlag, value: string, values: FlagValues): string
   }
 }
 
+/**
+ * Removes a subcommand's own flag from `words`, so that only the member's flags remain. Returns the
+ * value after `=`, or else the next word.
+ */
+export function takeFlag(words: string[], name: string): string | undefined {
+  const at = words.findIndex((word) => parseFlagArgument(word)?.name === name);
+  if (at === -1) return undefined;
+  return parseFlagArgument(words.splice(at, 1)[0]!)!.value ?? words.splice(at, 1)[0] ?? "";
+}
+
 // Prints `etcd --help`, and the short usage after an invalid command line.
 
 export const USAGE = `Usage:
 
   etcd [flags]
     Start an etcd server.
+
+  etcd init [--timeout=1m] [--allow-existing] [flags]
+    Create a cluster of the members that wait with --auto-join. Run it once, with a member's flags.
+    Exits with 0 if it has created the cluster, 3 if one exists (0 with --allow-existing), and 1 on failure.
 
   etcd validate [flags]
     Check a configuration, with its files and certificates, without starting a server.

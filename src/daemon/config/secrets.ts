@@ -1,8 +1,10 @@
 // Reads the secrets that flags name: root's password, the auto-join secret and the JWT keys.
 
 import { readFileSync } from "node:fs";
+import { resolve } from "node:path";
 import { FileError } from "../../base/file-error.ts";
 import type { Logger } from "../../base/log.ts";
+import { shellWord } from "../../base/printable.ts";
 import { ParseError, parseDuration } from "../../cli/go-text.ts";
 import type { EtcdConfig } from "../../config/flags.ts";
 import { urlTexts } from "../../config/urls.ts";
@@ -35,15 +37,35 @@ const MIN_SECRET_LENGTH = 16;
 
 /** @throws ParseError */
 export function readAutoJoin(config: EtcdConfig): AutoJoinOptions | undefined {
-  const { autoJoin, autoJoinSecretFile } = config;
-  if (!autoJoin) return undefined;
+  if (!config.autoJoin) return undefined;
   const peerUrls = urlTexts(config.advertisePeerUrls);
-  const mayBootstrap = config.initialClusterState === "new";
-  if (autoJoinSecretFile === "") return { secret: undefined, peerUrls, mayBootstrap };
+  return { secret: readJoinSecret(config), peerUrls, initCommand: initCommandOf(config) };
+}
+
+/** Returns a command that works in any directory, and without the member's environment. */
+function initCommandOf({ initialCluster, autoJoinSecretFile, peerTls }: EtcdConfig): string {
+  const files = Object.entries({
+    "auto-join-secret-file": autoJoinSecretFile,
+    "peer-cert-file": peerTls.certFile,
+    "peer-key-file": peerTls.keyFile,
+    "peer-client-cert-file": peerTls.clientCertFile,
+    "peer-client-key-file": peerTls.clientKeyFile,
+    "peer-trusted-ca-file": peerTls.trustedCaFile,
+  }).filter(([, path]) => path !== "");
+  return [
+    `etcd init --initial-cluster=${shellWord(initialCluster)}`,
+    ...files.map(([name, path]) => `--${name}=${shellWord(resolve(path))}`),
+    ...(peerTls.autoTls ? ["--peer-auto-tls"] : []),
+  ].join(" ");
+}
+
+/** Returns the content of --auto-join-secret-file, if that is set. @throws ParseError */
+export function readJoinSecret({ autoJoinSecretFile }: EtcdConfig): string | undefined {
+  if (autoJoinSecretFile === "") return undefined;
   try {
     // Not decoded as text, because the secret may be random bytes.
     const secret = Buffer.from(readKeyFile(autoJoinSecretFile)!).toString("latin1").trim();
-    if (secret.length >= MIN_SECRET_LENGTH) return { secret, peerUrls, mayBootstrap };
+    if (secret.length >= MIN_SECRET_LENGTH) return secret;
     throw new Error(`the secret must have at least ${MIN_SECRET_LENGTH} bytes`);
   } catch (error) {
     throw new ParseError(`--auto-join-secret-file: ${(error as Error).message}`);

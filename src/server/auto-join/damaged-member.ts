@@ -10,9 +10,8 @@ import { idText, type MemberRecord } from "../../state/members.ts";
 import type { MemberOptions } from "../options.ts";
 import { textResponse } from "../peer-http.ts";
 import { EvictedData } from "./evicted-data.ts";
-import { JoinChannel, JoinRejection, JoinStatus } from "./protocol.ts";
+import { JoinChannel, JoinRejection, JoinStatus, RETRY_MS } from "./protocol.ts";
 
-const RETRY_MS = 500;
 const LOG_INTERVAL_MS = 10_000;
 
 interface DamagedMemberDeps {
@@ -78,8 +77,13 @@ function* confirm(
   urls: readonly string[],
   self: DamagedMember,
 ): Task<boolean> {
-  const clusterId = self.clusterId ?? (yield* channel.send(urls, { action: "probe" })).clusterId;
+  let { clusterId } = self;
+  if (clusterId === undefined) {
+    const state = yield* channel.send(urls, { action: "probe" });
+    if (state.isEmpty) throw new Error("it has no data");
+    clusterId = state.clusterId;
+  }
   const query = { cluster: idText(clusterId), member: idText(self.memberId), damaged: "true" };
-  const { members } = yield* channel.send(urls, { action: "standing", query });
-  return members.some(({ id }) => id === self.memberId);
+  const state = yield* channel.send(urls, { action: "standing", query });
+  return !state.isEmpty && state.members.some(({ id }) => id === self.memberId);
 }

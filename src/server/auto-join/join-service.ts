@@ -40,7 +40,7 @@ import {
 } from "./protocol.ts";
 
 /** The interval of announcements and of attempts at promotion. */
-export const JOIN_PERIOD_MS = 1000;
+const JOIN_PERIOD_MS = 1000;
 /** A learner logs why it was not promoted each time that this many attempts have failed. */
 const ATTEMPTS_PER_WARNING = 10;
 /**
@@ -96,7 +96,8 @@ export class JoinService {
     const { tasks } = this.#deps;
     this.#channel.receive(request, respond, (join, done) => {
       if (join.action === "probe" || join.action === "announce") done(this.#state());
-      else if (join.action === "prepare") done(new Error("it is a member of a cluster"));
+      else if (join.action === "prepare" || join.action === "bootstrap")
+        done(new Error("it is a member of a cluster"));
       else {
         const ifCanceled = new Error("it is quarantined or stopping");
         tasks.serve("auto-join request", attempt(this.#serve(join)), done, ifCanceled);
@@ -185,7 +186,7 @@ export class JoinService {
       .map(({ peerUrls }) => peerUrls);
     // The founders are the members in --initial-cluster. The membership may contain none of them,
     // if only while one is being replaced. In that case, announce to the founders too. Otherwise
-    // they would not learn that this cluster exists, and could bootstrap a second one.
+    // a founder that restarts at that moment would never find this cluster.
     const hasFounder = all.some(({ name }) => options.initialCluster.has(name));
     const founders = hasFounder ? [] : options.initialCluster.values();
     for (const urls of [...disconnected, ...founders]) {
@@ -274,7 +275,7 @@ export class JoinService {
       const reason = state instanceof JoinRejection ? `HTTP status ${state.status}` : state.message;
       throw new Error(`failed to probe ${peerUrls}: ${reason}`);
     }
-    if (!state.isEmpty || state.members[0]!.id !== id) {
+    if (!state.isEmpty || state.self.id !== id) {
       throw new Error(`another member is running at ${peerUrls}`);
     }
   }

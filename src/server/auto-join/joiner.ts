@@ -1,19 +1,19 @@
 // Decides how a member with --auto-join starts when it is empty (has no data). The founders are the
-// members in --initial-cluster, and the coordinator is the first founder by name. A member's
-// identity is a file with its random member ID. To "prepare" a new cluster, a founder adds the IDs
-// of all founders to that file. To "bootstrap" is to start the prepared cluster. Members of a
-// running cluster "announce" themselves to empty members. An empty member's peers are the other
-// founders and the members that have announced themselves.
+// members in --initial-cluster. A member's identity is a file with its random member ID. To
+// "prepare" a new cluster, a founder adds the IDs of all founders to that file. To "bootstrap" is
+// to start the prepared cluster. An empty member's peers are the other founders, and the members of
+// a running cluster that have announced themselves to it.
 //
 // The member probes its peers in rounds. The findings on the left lead to the actions on the right:
 //
 //   a peer runs the cluster that this member has prepared   bootstrap
 //   a peer runs another cluster                             ask that peer to admit this member
-//   all peers are empty, and this is the coordinator        prepare all founders, then bootstrap
+//   all peers are empty                                     accept the requests of `etcd init`
 //   anything else                                           wait, and log why
 //
 // Invariants, on which the argument in docs/internals/auto-join.md relies:
 //
+// - Only `etcd init` (init.ts) makes a member prepare a cluster, or be the first to bootstrap it.
 // - The identity is durable before a peer learns of it.
 // - A member that has decided to bootstrap or has been admitted never again reports that it is
 //   empty.
@@ -26,17 +26,15 @@ import { KeyedSet } from "../../base/keyed-map.ts";
 import type { Logger } from "../../base/log.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { Io, RequestNetwork } from "../../io/io.ts";
-import { all, attempt, sleep, type Task } from "../../io/task.ts";
+import { attempt, Condition, race, sleep, type Task } from "../../io/task.ts";
 import { idText, type MemberRecord } from "../../state/members.ts";
 import { checkWritable, memberPaths } from "../../storage/data-dir.ts";
-import type { BackupHost } from "../backup/subsystem.ts";
 import { clusterIdOf } from "../cluster/identity.ts";
 import { type JoinedCluster, type MemberOptions, requestTimeoutMs } from "../options.ts";
 import { textResponse } from "../peer-http.ts";
-import { EarlierBackups } from "./earlier-backups.ts";
 import { EvictedData } from "./evicted-data.ts";
+import { foundersOf, newMember, probeAll } from "./founders.ts";
 import { IdentityFile, type JoinIdentity } from "./identity-file.ts";
-import { JOIN_PERIOD_MS } from "./join-service.ts";
 import { Ownership } from "./ownership.ts";
 import {
   haveSameUrls,
@@ -47,20 +45,16 @@ import {
   type JoinResult,
   JoinStatus,
   NO_DATA_TEXT,
-  type PeerState,
   PROBE_TIMEOUT_MS,
+  RETRY_MS,
 } from "./protocol.ts";
 
-/** The pause between two rounds. */
-const RETRY_MS = 500;
 /**
- * How long the coordinator waits after startup before it bootstraps. If a cluster already exists,
- * its members send an announcement every second, which should arrive within this time.
+ * How long after preparing a cluster a founder accepts the request to bootstrap it. This leaves
+ * `etcd init` time to prepare the other founders, and rejects a request that was delayed.
  */
-const BOOTSTRAP_DELAY_MS = 5000;
+const BOOTSTRAP_WINDOW_MS = 10_000;
 const LOG_INTERVAL_MS = 10_000;
-
-assert(2 * JOIN_PERIOD_MS < BOOTSTRAP_DELAY_MS, "one lost announcement lets a second cluster form");
 /**
  * Announcements add no more peers once this many are known. Clusters rarely have more than seven
  * members.
@@ -68,12 +62,16 @@ assert(2 * JOIN_PERIOD_MS < BOOTSTRAP_DELAY_MS, "one lost announcement lets a se
  */
 const MAX_PEERS = 32;
 
-interface JoinerDeps extends BackupHost {
+const ALL_EMPTY =
+  'no founder has data; to create a new cluster, run "etcd init" once; if there was a cluster, ' +
+  'mount its volumes, or see "etcdctl runbook restore"';
+
+interface JoinerDeps {
   readonly io: Pick<Io, "clock" | "disk" | "random"> & { readonly network: RequestNetwork };
   readonly log: Logger;
   readonly options: Pick<
     MemberOptions,
-    "name" | "dataDir" | "walDir" | "initialCluster" | "electionMs" | "autoJoin" | "backup"
+    "name" | "dataDir" | "walDir" | "initialCluster" | "electionMs" | "autoJoin"
   >;
   /** Called after each round that ends without a decision. */
   readonly onWaiting: (reason: string) => void;
@@ -86,28 +84,32 @@ export type JoinDecision =
   /** Start over, because the data directory is no longer the one that the joiner started on. */
   | { readonly kind: "directory-replaced" };
 
-type RoundResult = JoinDecision | { readonly kind: "wait"; readonly reason: string };
-
-interface ProbedPeer {
-  readonly peer: MemberRecord;
-  readonly state: PeerState;
+interface Waiting {
+  readonly kind: "wait";
+  readonly reason: string;
+  /** True if no peer is known to run a cluster. */
+  readonly suggestsInit?: boolean;
 }
+
+type RoundResult = JoinDecision | Waiting;
 
 export class Joiner {
   readonly #deps: JoinerDeps;
   readonly #channel: JoinChannel;
   readonly #identityFile: IdentityFile;
-  /** Undefined without --backup-dir. */
-  readonly #earlierBackups: EarlierBackups | undefined;
-  /** The founders as configured, without IDs. The first is the coordinator. */
+  /** The founders as configured, without IDs. */
   readonly #founders: readonly MemberRecord[];
   /** The other founders, and the members that have announced themselves. */
   readonly #peers: MemberRecord[];
   readonly #peerUrls: readonly string[];
-  readonly #startedMs: number;
+  /** Notified after each request. */
+  readonly #requests = new Condition();
   #identity: JoinIdentity;
-  /** True if the latest round found that all peers are empty, and no peer was added since. */
-  #areAllPeersEmpty = false;
+  /** See `EmptyState.ticket`. */
+  #ticket: bigint;
+  #bootstrapDeadlineMs = Number.NEGATIVE_INFINITY;
+  /** Why a cluster may exist. Undefined if the latest round found that all peers are empty. */
+  #doubt: string | undefined = "it has not probed its peers yet";
   #isDecided = false;
   #admissionAttempts = 0;
   #nextLogMs = 0;
@@ -121,12 +123,9 @@ export class Joiner {
     this.#peerUrls = options.initialCluster.get(options.name) ?? peerUrls;
     this.#channel = new JoinChannel(io, secret);
     this.#identityFile = new IdentityFile(io.disk, options);
-    this.#earlierBackups = options.backup && new EarlierBackups(io, options.backup, deps);
-    this.#founders = [...options.initialCluster.keys()]
-      .sort()
-      .map((name) => newMember(name, options.initialCluster.get(name)!));
+    this.#founders = foundersOf(options.initialCluster);
     this.#peers = this.#founders.filter(({ name }) => name !== options.name);
-    this.#startedMs = io.clock.monotonicMs();
+    this.#ticket = this.#newTicket();
     checkWritable(io.disk, options);
     // An identity is unused until a WAL has been created with it.
     const unused = this.#identityFile.readUnused();
@@ -150,21 +149,16 @@ export class Joiner {
 
   /** Serves the peers' requests, and probes the peers until this member can be created. */
   *run(): Task<JoinDecision> {
-    const { io } = this.#deps;
-    io.network.serveRequests((request, respond) => {
+    this.#deps.io.network.serveRequests((request, respond) => {
       if (this.#isDecided || this.#isDirectoryReplaced) {
         respond(textResponse(503, "the member is starting"));
       } else if (!request.path.startsWith(JOIN_PREFIX)) respond(textResponse(503, NO_DATA_TEXT));
       else this.#channel.receive(request, respond, (join, done) => done(this.#handle(join)));
+      this.#requests.notify();
     });
     try {
-      for (;;) {
-        const result = yield* this.#runRound();
-        if (this.#isDirectoryReplaced) return { kind: "directory-replaced" };
-        if (result.kind !== "wait") return this.#logged(result);
-        this.#reportWaiting(result.reason);
-        yield* sleep(io.clock, RETRY_MS);
-      }
+      const decision = yield* race([this.#runRounds(), this.#awaitBootstrapRequest()]);
+      return decision.kind === "directory-replaced" ? decision : this.#logged(decision);
     } finally {
       this.#isDecided = true;
     }
@@ -179,15 +173,6 @@ export class Joiner {
     return this.#identityFile.readUnused()?.id !== this.#identity.id;
   }
 
-  /** Returns why this member may only join an existing cluster, or undefined. */
-  get #bootstrapObstacle(): string | undefined {
-    const { io, options } = this.#deps;
-    if (!options.autoJoin?.mayBootstrap) return "it has --initial-cluster-state=existing";
-    const [path] = new EvictedData(io.disk, options).list();
-    if (path !== undefined) return `it has the data of an earlier cluster in ${path}`;
-    return this.#earlierBackups?.obstacle;
-  }
-
   /** The ID of the cluster that this member has prepared, or 0. */
   get #preparedClusterId(): bigint {
     const { founders } = this.#identity;
@@ -196,36 +181,34 @@ export class Joiner {
 
   // --- Rounds
 
+  *#runRounds(): Task<JoinDecision> {
+    for (;;) {
+      const result = yield* this.#runRound();
+      if (this.#isDirectoryReplaced) return { kind: "directory-replaced" };
+      if (result.kind !== "wait") return result;
+      if (this.#doubt !== undefined) this.#doubt = result.reason;
+      this.#reportWaiting(result);
+      yield* sleep(this.#deps.io.clock, RETRY_MS);
+    }
+  }
+
   *#runRound(): Task<RoundResult> {
-    // This comes before the probes, whose results must be fresh when they are evaluated.
-    if (this.#areAllPeersEmpty && this.#earlierBackups) yield* this.#earlierBackups.check();
     const peers = [...this.#peers];
-    const results = yield* all(
-      peers.map(({ peerUrls }) => attempt(this.#channel.send(peerUrls, { action: "probe" }))),
-    );
+    const { running, failures } = yield* probeAll(this.#channel, peers);
     if (this.#isDirectoryReplaced) return { kind: "directory-replaced" };
-    const probed: ProbedPeer[] = [];
-    const failures: string[] = [];
-    results.forEach((state, at) => {
-      const peer = peers[at]!;
-      // An empty peer lists only itself in `state.members`.
-      if (state instanceof Error) failures.push(`${peer.name}: ${state.message}`);
-      else if (state.isEmpty && state.members[0]!.name !== peer.name) {
-        failures.push(
-          `${peer.name}: its peer URL is served by the member ${state.members[0]!.name}`,
-        );
-      } else probed.push({ peer, state });
-    });
     for (const { name } of this.#peers.slice(peers.length)) {
       failures.push(`${name}: it has just announced itself`);
     }
-    return yield* this.#evaluate(probed, failures);
-  }
-
-  *#evaluate(probed: readonly ProbedPeer[], failures: readonly string[]): Task<RoundResult> {
-    const running = probed.filter(({ state }) => !state.isEmpty);
+    if (running.length === 0 && failures.length === 0) {
+      this.#doubt = undefined;
+      return { kind: "wait", reason: ALL_EMPTY, suggestsInit: true };
+    }
+    this.#doubt ??= "not all of its peers are empty";
+    if (running.length === 0) {
+      const reason = `cannot tell whether a cluster exists (${failures.join("; ")})`;
+      return { kind: "wait", reason, suggestsInit: true };
+    }
     const clusterIds = new KeyedSet(running.map(({ state }) => state.clusterId));
-    this.#areAllPeersEmpty = running.length === 0 && failures.length === 0;
     // If the running peers do not list this founder, it was removed from the cluster before it
     // started. It must then ask for admission with a new ID instead of bootstrapping. An empty list
     // does not count as a removal, because a peer that has just bootstrapped lists no members yet.
@@ -238,15 +221,9 @@ export class Joiner {
       return wait(`the peers belong to different clusters (${list.join("; ")})`);
     }
     if (clusterIds.has(this.#preparedClusterId) && isListed) return { kind: "bootstrap" };
-    if (running.length > 0) {
-      // Ask the members in rotation, because one of them may be cut off from the quorum.
-      const { peer } = running[this.#admissionAttempts++ % running.length]!;
-      return yield* this.#requestAdmission(peer);
-    }
-    if (failures.length > 0) {
-      return wait(`cannot tell whether a cluster exists (${failures.join("; ")})`);
-    }
-    return yield* this.#bootstrapIfCoordinator(probed);
+    // Ask the members in rotation, because one of them may be cut off from the quorum.
+    const { peer } = running[this.#admissionAttempts++ % running.length]!;
+    return yield* this.#requestAdmission(peer);
   }
 
   *#requestAdmission({ name, peerUrls }: MemberRecord): Task<RoundResult> {
@@ -266,55 +243,21 @@ export class Joiner {
       return wait(`${name} has not admitted this member: ${result.message}`);
     }
     const { id } = this.#identity;
-    const { clusterId, members } = result;
-    if (result.isEmpty || !members.some((member) => member.id === id)) {
+    if (result.isEmpty || !result.members.some((member) => member.id === id)) {
       return wait(`${name} does not list this member`);
     }
+    const { clusterId, members } = result;
     this.#identity = this.#identityFile.save({ id, founders: [] });
     return { kind: "join", cluster: { memberId: id, clusterId, members } };
   }
 
-  *#bootstrapIfCoordinator(probed: readonly ProbedPeer[]): Task<RoundResult> {
-    const { io, options } = this.#deps;
-    const coordinator = this.#founders[0]?.name;
-    const obstacle = this.#bootstrapObstacle;
-    if (obstacle !== undefined) {
-      return wait(`no peer has data, and this member may not bootstrap because ${obstacle}`);
-    }
-    if (coordinator !== options.name) {
-      return wait(`no peer has data; ${coordinator} is expected to bootstrap the cluster`);
-    }
-    if (io.clock.monotonicMs() < this.#startedMs + BOOTSTRAP_DELAY_MS) {
-      return wait("listening for members of an existing cluster before bootstrapping a new one");
-    }
-    return yield* this.#prepare(probed.filter(({ peer }) => this.#founders.includes(peer)));
-  }
-
-  /** Asks the other founders to prepare the cluster, and bootstraps it if all of them do. */
-  *#prepare(others: readonly ProbedPeer[]): Task<RoundResult> {
-    const founders = [this.#self, ...others.map(({ state }) => state.members[0]!)];
-    this.#identity = this.#identityFile.save({ id: this.#identity.id, founders });
-    const results = yield* all(
-      others.map(({ peer, state }) => {
-        const query = { to: peer.name, replaces: idText(state.clusterId) };
-        const request = { action: "prepare", members: founders, query } as const;
-        return attempt(this.#channel.send(peer.peerUrls, request));
-      }),
-    );
-    const failures = results.flatMap((result, at) =>
-      result instanceof Error ? `${others[at]!.peer.name}: ${result.message}` : [],
-    );
-    if (!this.#areAllPeersEmpty) failures.push("a running member has announced itself");
-    if (failures.length === 0) return { kind: "bootstrap" };
-    return wait(`not all initial members are ready to bootstrap (${failures.join("; ")})`);
-  }
-
-  #reportWaiting(reason: string): void {
-    const { io, log, onWaiting } = this.#deps;
+  #reportWaiting({ reason, suggestsInit }: Waiting): void {
+    const { io, log, options, onWaiting } = this.#deps;
     const nowMs = io.clock.monotonicMs();
     if (nowMs >= this.#nextLogMs) {
       this.#nextLogMs = nowMs + LOG_INTERVAL_MS;
-      log.warn("waiting to join a cluster", { reason });
+      const command = suggestsInit ? options.autoJoin?.initCommand : undefined;
+      log.warn("waiting to join a cluster", { reason, ...(command && { command }) });
     }
     onWaiting(reason);
   }
@@ -322,7 +265,9 @@ export class Joiner {
   #logged(decision: JoinDecision): JoinDecision {
     const joined = decision.kind === "join" ? decision.cluster : undefined;
     this.#deps.log.info(
-      joined ? "admitted to an existing cluster" : "all initial members agreed to bootstrap",
+      joined
+        ? "admitted to an existing cluster"
+        : "bootstrapping the cluster that etcd init has requested",
       {
         "local-member-id": idText(this.#identity.id),
         "cluster-id": idText(joined?.clusterId ?? this.#preparedClusterId),
@@ -333,56 +278,70 @@ export class Joiner {
 
   // --- Requests from peers
 
+  *#awaitBootstrapRequest(): Task<JoinDecision> {
+    yield* this.#requests.until(() => this.#isDecided);
+    return { kind: "bootstrap" };
+  }
+
   #handle({ action, members, query }: Required<JoinRequest>): JoinResult {
-    if (action === "admit" || action === "standing") return new Error("it has no data");
-    if (action === "announce") this.#addPeer(members[0]!);
-    if (action === "prepare") {
-      const obstacle = this.#checkPrepare(members, query);
-      if (obstacle !== undefined) return obstacle;
-      this.#identity = this.#identityFile.save({ id: this.#identity.id, founders: members });
-    }
-    return { isEmpty: true, clusterId: this.#preparedClusterId, members: [this.#self] };
+    let error: Error | undefined;
+    if (action === "admit" || action === "standing") error = new Error("it has no data");
+    else if (action === "announce") this.#addPeer(members[0]!);
+    else if (action === "prepare") error = this.#prepare(members, query["ticket"]);
+    else if (action === "bootstrap") error = this.#bootstrap(query["ticket"]);
+    return error ?? { isEmpty: true, self: this.#self, ticket: this.#ticket };
+  }
+
+  #prepare(founders: readonly MemberRecord[], ticket: string | undefined): Error | undefined {
+    const { id } = this.#identity;
+    const isListed = founders.some((founder) => founder.id === id);
+    const error = this.#checkFitness(founders) ?? this.#redeem(isListed ? ticket : undefined);
+    if (error !== undefined) return error;
+    this.#identity = this.#identityFile.save({ id, founders });
+    this.#bootstrapDeadlineMs = this.#deps.io.clock.monotonicMs() + BOOTSTRAP_WINDOW_MS;
+    return undefined;
+  }
+
+  #bootstrap(ticket: string | undefined): Error | undefined {
+    const isInTime = this.#deps.io.clock.monotonicMs() <= this.#bootstrapDeadlineMs;
+    const error = this.#redeem(isInTime ? ticket : undefined);
+    this.#isDecided = error === undefined;
+    return error;
+  }
+
+  /** Uses up the ticket, or returns why this member rejects a request of `etcd init` for now. */
+  #redeem(ticket: string | undefined): Error | undefined {
+    if (this.#doubt !== undefined) return new Error(this.#doubt);
+    if (ticket !== idText(this.#ticket)) return new Error("the request is out of date");
+    this.#ticket = this.#newTicket();
+    return undefined;
   }
 
   #addPeer(announced: MemberRecord): void {
     const isKnown = this.#peers.some((peer) => haveSameUrls(peer, announced));
     if (isKnown || this.#peers.length >= MAX_PEERS) return;
     this.#peers.push(announced);
-    this.#areAllPeersEmpty = false;
+    this.#doubt = `${announced.name} has announced a running cluster`;
   }
 
-  /**
-   * Returns the reason to reject the coordinator's request to prepare a cluster of `founders`, or
-   * undefined to accept it. `to` is the name of the intended recipient. `replaces` is the ID of the
-   * cluster that the recipient had prepared when the coordinator probed it.
-   */
-  #checkPrepare(
-    founders: readonly MemberRecord[],
-    { to, replaces }: Readonly<Record<string, string>>,
-  ): Error | undefined {
-    const { id, name } = this.#self;
+  /** Returns why this member cannot found a cluster of `founders`, or undefined. */
+  #checkFitness(founders: readonly MemberRecord[]): JoinRejection | undefined {
+    const { io, options } = this.#deps;
     const describe = (list: readonly MemberRecord[]): string =>
       list.map((founder) => `${founder.name}=${founder.peerUrls}`).join();
-    if (describe(founders) !== describe(this.#founders)) {
-      return new Error("its --initial-cluster differs");
-    }
-    const obstacle = this.#bootstrapObstacle;
-    if (obstacle !== undefined) return new Error(obstacle);
-    if (!this.#areAllPeersEmpty) {
-      return new Error("it has not confirmed that none of its peers has data");
-    }
-    const isCurrent =
-      to === name &&
-      replaces === idText(this.#preparedClusterId) &&
-      founders.some((founder) => founder.id === id);
-    return isCurrent ? undefined : new Error("its state has changed since the probe");
+    const own = describe(this.#founders);
+    if (describe(founders) !== own)
+      return new JoinRejection(JoinStatus.Unfit, `its --initial-cluster differs: ${own}`);
+    const [path] = new EvictedData(io.disk, options).list();
+    if (path === undefined) return undefined;
+    return new JoinRejection(JoinStatus.Unfit, `it has the data of an earlier cluster in ${path}`);
+  }
+
+  #newTicket(): bigint {
+    return Buffer.from(this.#deps.io.random.bytes(8)).readBigUInt64BE();
   }
 }
 
-function wait(reason: string): RoundResult {
+function wait(reason: string): Waiting {
   return { kind: "wait", reason };
-}
-
-function newMember(name: string, peerUrls: readonly string[]): MemberRecord {
-  return { id: 0n, name, peerUrls: peerUrls.toSorted(), isLearner: false, clientUrls: [] };
 }

@@ -1,19 +1,19 @@
 // The peer requests of --auto-join. docs/internals/auto-join.md explains the protocol.
 //
-// A member is empty if it has no WAL. The founders are the members listed in --initial-cluster, and
-// the coordinator is the founder whose name sorts first.
+// A member is empty if it has no WAL. The founders are the members listed in --initial-cluster.
 //
 //   POST /quorate/join/…   body           from → to
-//   probe                  nothing        any member → any member
+//   probe                  nothing        any member, or `etcd init` → any member
 //   announce               the sender     running member → empty member
-//   prepare?replaces=ID    the founders   coordinator → empty founder
+//   prepare?ticket=T       the founders   `etcd init` → empty founder
+//   bootstrap?ticket=T     nothing        `etcd init` → the first founder
 //   admit?version=X.Y.Z    the sender     empty member → running member
 //   standing?cluster=ID&member=ID         member with data → running member
 //
-// `probe` asks for the recipient's state. `announce` tells the recipient that a cluster is already
-// running. `prepare` asks it to durably save the founders of a new cluster. The recipient does so
-// only if `replaces` is the cluster ID from the last `prepare` that it accepted. `admit` asks it to
-// add the sender to its cluster. `standing` asks it whether a member was removed, and by whom.
+// `probe` asks for the recipient's state. `announce` gives the recipient an address at which it can
+// find its cluster. `prepare` asks it to durably save the founders of a new cluster, and
+// `bootstrap` to start that cluster. `admit` asks it to add the sender to its cluster. `standing`
+// asks it whether a member was removed, and by whom.
 //
 // Bodies are lists of members, encoded as for GET /members. A successful response reports the
 // recipient's state. With a shared secret, every request carries an HMAC of its path and body, and
@@ -38,6 +38,8 @@ import {
 export const JOIN_PREFIX = "/quorate/join/";
 /** Allows for a DNS lookup and a TLS handshake between regions. */
 export const PROBE_TIMEOUT_MS = 2000;
+/** The pause before a sender asks again. */
+export const RETRY_MS = 500;
 /**
  * Limits an encoded list of members. A member needs a few hundred bytes.
  * @atLeast 2048 An ordinary cluster must fit.
@@ -58,6 +60,8 @@ export const JoinStatus = {
   Evicted: 409,
   /** For `standing`: an operator has removed the ID. For `admit`: the sender needs a new ID. */
   Removed: 410,
+  /** For `prepare`: the recipient cannot found this cluster until an operator changes it. */
+  Unfit: 412,
 } as const;
 
 /** How a member that is waiting to join responds to etcd's peer requests. */
@@ -67,23 +71,31 @@ export const NO_DATA_TEXT = "the member is starting without data";
 const NONCE_BYTES = 16;
 const SIGNATURE_HEADER = "quorate-join-signature";
 const STATE_HEADER = "quorate-join-state";
+/** An empty member has no cluster ID, and sends its ticket instead. */
 const CLUSTER_ID_HEADER = "x-etcd-cluster-id";
 
 export interface JoinRequest {
-  readonly action: "probe" | "announce" | "prepare" | "admit" | "standing";
+  readonly action: "probe" | "announce" | "prepare" | "bootstrap" | "admit" | "standing";
   readonly members?: readonly MemberRecord[];
   readonly query?: Readonly<Record<string, string>>;
 }
 
 /** A member's state, as reported in its responses. */
-export interface PeerState {
-  readonly isEmpty: boolean;
+export type PeerState = EmptyState | ClusterState;
+
+export interface EmptyState {
+  readonly isEmpty: true;
+  readonly self: MemberRecord;
   /**
-   * For an empty member, the ID of the cluster in the last `prepare` request that it accepted, or
-   * 0.
+   * A random number that the next `prepare` or `bootstrap` request must quote. It is kept only in
+   * memory, and changes with each accepted request, so that no request can take effect later.
    */
+  readonly ticket: bigint;
+}
+
+export interface ClusterState {
+  readonly isEmpty: false;
   readonly clusterId: bigint;
-  /** The membership of the cluster. An empty member lists only itself. */
   readonly members: readonly MemberRecord[];
 }
 
@@ -213,7 +225,8 @@ function decodeRequest(path: string, body: Uint8Array): Required<JoinRequest> | 
   try {
     const members = decodePeerMembers(body);
     const isValid =
-      ((action === "probe" || action === "standing") && members.length === 0) ||
+      ((action === "probe" || action === "bootstrap" || action === "standing") &&
+        members.length === 0) ||
       (action === "prepare" && members.length > 0) ||
       ((action === "announce" || action === "admit") && members.length === 1);
     if (!isValid || !members.every(isWellFormed)) return undefined;
@@ -255,24 +268,23 @@ function encodeResult(result: JoinResult): PeerResponse {
   const headers = {
     "content-type": "application/json",
     [STATE_HEADER]: result.isEmpty ? "empty" : "member",
-    [CLUSTER_ID_HEADER]: idText(result.clusterId),
+    [CLUSTER_ID_HEADER]: idText(result.isEmpty ? result.ticket : result.clusterId),
   };
-  return { status: 200, headers, body: encodePeerMembers(result.members) };
+  const members = result.isEmpty ? [result.self] : result.members;
+  return { status: 200, headers, body: encodePeerMembers(members) };
 }
 
 /** @throws JoinRejection, or another Error if the response is malformed */
 function decodeState({ status, headers, body }: PeerResponse): PeerState {
   if (status !== 200) throw new JoinRejection(status, errorText({ body }));
   const isEmpty = headers[STATE_HEADER] === "empty";
-  const clusterId = headers[CLUSTER_ID_HEADER] ?? "";
+  const hex = headers[CLUSTER_ID_HEADER] ?? "";
   const members = decodePeerMembers(body);
   const isValid = isEmpty
     ? members.length === 1 && members.every(isWellFormed)
     : headers[STATE_HEADER] === "member";
-  if (!isValid || !/^[0-9a-f]{1,16}$/.test(clusterId)) throw new Error("malformed join response");
-  return {
-    isEmpty,
-    clusterId: BigInt(`0x${clusterId}`),
-    members: isEmpty ? members.map(withoutAttributes) : members,
-  };
+  if (!isValid || !/^[0-9a-f]{1,16}$/.test(hex)) throw new Error("malformed join response");
+  return isEmpty
+    ? { isEmpty, self: withoutAttributes(members[0]!), ticket: BigInt(`0x${hex}`) }
+    : { isEmpty, clusterId: BigInt(`0x${hex}`), members };
 }

@@ -37,6 +37,19 @@ test("an in-memory member's generated certificates are removed when it stops", a
   assert.equal(existsSync(files[0]!), false);
 });
 
+test("members with --auto-join need no etcd init, neither at first nor with data", async (t) => {
+  const dataDir = mkdtempSync(join(tmpdir(), "quorate-embed-"));
+  t.after(() => rmSync(dataDir, { recursive: true }));
+  writeFileSync(join(dataDir, "secret"), "0123456789abcdef");
+  const flags = ["--auto-join", `--auto-join-secret-file=${join(dataDir, "secret")}`];
+  for (const expected of [undefined, "1"]) {
+    await using etcd = await startEtcd({ members: 3, dataDir, flags });
+    await using client = await connect(etcd.endpoints);
+    assert.equal(await client.get("a"), expected);
+    await client.put("a", "1");
+  }
+});
+
 test("a three-member cluster tolerates a stopped member, which rejoins with its data", async () => {
   for (const memory of [true, false]) {
     await using etcd = await startEtcd({ members: 3, memory });

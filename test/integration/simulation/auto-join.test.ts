@@ -9,6 +9,7 @@ import { JoinChannel, type JoinRequest } from "../../../src/server/auto-join/pro
 import type { MemberRecord } from "../../../src/state/members.ts";
 import { memberPaths } from "../../../src/storage/data-dir.ts";
 import type { HealthReport } from "../../../src/wire/generated/messages/quorate.ts";
+import { type InitRunOptions, OPERATOR_MACHINE } from "../../simulation/auto-join/init-run.ts";
 import { overwriteFile } from "../../simulation/corruption.ts";
 import { type Host, Rule } from "../../simulation/features/auto-join.ts";
 import { backupOf, restoreMember } from "../../simulation/restoring.ts";
@@ -37,7 +38,7 @@ function assertHeals(cluster: TestCluster): void {
   assert.deepEqual([...cluster.checks.violations], []);
 }
 
-/** Starts an empty host, and checks that it still waits for `reason` after the bootstrap delay. */
+/** Starts an empty host, and checks that it still waits for `reason` some time later. */
 function assertWaits(cluster: TestCluster, host: Host, reason: RegExp): void {
   if (!host.isUp) host.start();
   cluster.world.runFor(10_000);
@@ -89,55 +90,152 @@ function cloneDataDir(source: Host, target: Host, path = source.options.dataDir)
   for (const file of [original, copy]) file.close();
 }
 
-test("a bootstrap waits for every founder, and for permission", () => {
-  const cluster = new TestCluster({ size: 3, autoJoin: true });
-  const [m1, m2, m3] = cluster.autoJoin.hosts as Hosts;
-  m2.start();
-  assertWaits(cluster, m1, /cannot tell whether a cluster exists \(m3: .*no such host/);
-  m3.configureAutoJoin({ mayBootstrap: false });
-  m3.start();
-  assertWaits(cluster, m1, /m3: it has --initial-cluster-state=existing/);
-  m3.kill();
-  m3.configureAutoJoin({ mayBootstrap: true });
-  const { options } = m3;
-  m3.options = { ...options, initialCluster: new Map([...options.initialCluster].slice(1)) };
-  m3.start();
-  assertWaits(cluster, m1, /m3: its --initial-cluster differs/);
-  m3.kill();
-  m3.options = options;
-  m3.start();
+/** Returns `[cluster, ...hosts]` for founders that are running, and wait for `etcd init`. */
+function waiting(founders: number): [TestCluster, ...Hosts] {
+  const cluster = new TestCluster({ size: founders, autoJoin: true });
+  cluster.autoJoin.initRun.interrupt();
+  assertAllWait(cluster);
+  return [cluster, ...(cluster.autoJoin.hosts as Hosts)];
+}
+
+function assertAllWait(cluster: TestCluster): void {
+  cluster.autoJoin.startAll();
+  for (const host of cluster.autoJoin.hosts) assertWaits(cluster, host, /run "etcd init" once/);
+}
+
+/** Runs `etcd init` to its end. Returns "created", "exists" or the reason for its failure. */
+function init(cluster: TestCluster, options: Partial<InitRunOptions> = {}): string {
+  const run = cluster.autoJoin.init({ timeoutMs: 20_000, ...options });
+  assert.ok(cluster.until(() => !run.isRunning));
+  return run.outcome!.kind === "failed" ? run.outcome!.reason : run.outcome!.kind;
+}
+
+/** Starts `etcd init`, and kills it as it sends its `nth` change. That request is only recorded. */
+function interruptInit(cluster: TestCluster, nth: number): void {
+  let count = 0;
+  const run = cluster.autoJoin.init({
+    onRequest: (_, { path }) => path.includes("probe") || ++count < nth,
+  });
+  assert.ok(cluster.until(() => count === nth));
+  run.interrupt();
+}
+
+/** Delivers all recorded requests again, in their order. */
+function replayRequests({ world, autoJoin }: TestCluster): void {
+  const { network } = world.machine(99n).start();
+  for (const { url, request } of [...autoJoin.sentRequests]) {
+    network.request(url, request, () => {});
+    world.runFor(10);
+  }
+}
+
+test("empty founders wait for etcd init, which creates one cluster", () => {
+  const [cluster] = waiting(3);
+  assert.equal(init(cluster), "created");
+  assert.ok(cluster.running.length >= 2);
+  assertHeals(cluster);
+  assert.equal(init(cluster), "exists");
   assertHeals(cluster);
 });
 
-test("stale reports that all founders are empty do not cause a second bootstrap", () => {
-  const cluster = new TestCluster({ size: 3, autoJoin: true });
-  const [m1, m2, m3] = cluster.autoJoin.hosts as Hosts;
-  const { world } = cluster;
-  // m1 and m3 start the cluster while m2 is down. Then m1 loses its disk.
-  cluster.autoJoin.startAll();
-  assert.ok(world.runUntil(() => m1.member !== undefined, 10_000));
-  m2.kill();
-  assert.ok(world.runUntil(() => m3.member !== undefined, 10_000));
-  m1.wipe();
-  world.network.isolate(3n);
-  m2.start();
-  assertWaits(cluster, m1, /cannot tell/);
-  // In m1's next round, m2 responds immediately, and the probe of m3 is delayed.
-  m1.node.waitReason = undefined;
-  assert.ok(world.runUntil(() => m1.waitReason !== "", 10_000));
-  world.network.heal();
-  world.network.clog(1n, 3n, /* extraMs */ 1500, /* durationMs */ 1000);
-  world.network.clog(2n, 3n, /* extraMs */ 1000, /* durationMs */ 1);
-  m2.kill();
-  m2.start();
-  // Before that probe arrives, m2 starts the existing cluster, and m3 loses its disk.
-  assert.ok(world.runUntil(() => m2.member !== undefined, 1500));
-  m3.wipe();
+test("etcd init acts only if every founder responds, is empty and has the same list", () => {
+  const [cluster, m1, m2, m3] = waiting(3);
+  const { options } = m3;
+  m3.kill();
+  assert.match(init(cluster), /^timed out: not all founders are responding \(m3: .*refused/);
+  m3.machine.disk.makeDirectory("/data/member.evicted-1");
   m3.start();
-  m1.node.waitReason = undefined;
-  world.runUntil(() => m1.waitReason !== "", 10_000);
-  assert.match(m1.waitReason, /ready to bootstrap \(m2: it is a member of a cluster/);
-  assert.deepEqual([...cluster.checks.violations], []);
+  assert.match(init(cluster), /^m3 is not ready: it has the data of an earlier cluster in /);
+  m3.machine.disk.remove("/data/member.evicted-1");
+  const flags = { ...options, initialCluster: new Map([...options.initialCluster].slice(0, 1)) };
+  assert.match(init(cluster, { flags }), /^m1 is not ready: its --initial-cluster differs/);
+  const autoJoin = { ...options.autoJoin!, secret: "another secret" };
+  assert.match(init(cluster, { flags: { ...options, autoJoin } }), /different --auto-join-secret/);
+  cluster.world.network.cut(2n, 3n);
+  cluster.world.runFor(5000);
+  assert.match(init(cluster), /^timed out: m2 is not ready: cannot tell whether a cluster exists/);
+  assert.deepEqual(cluster.running, []);
+  cluster.world.network.heal();
+  assert.equal(init(cluster), "created");
+  assertHeals(cluster);
+
+  // One founder with data is enough, even without a quorum.
+  for (const host of [m1, m2]) host.wipe();
+  m1.start();
+  assert.equal(init(cluster), "exists");
+});
+
+for (const nth of [1, 2, 3, 4]) {
+  test(`etcd init can be repeated after an interruption at its request ${nth} of 4`, () => {
+    const [cluster, , m2] = waiting(3);
+    interruptInit(cluster, nth);
+    m2.wipe();
+    assertAllWait(cluster);
+    assert.equal(init(cluster), "created");
+    replayRequests(cluster);
+    assertHeals(cluster);
+  });
+}
+
+test("the founders complete a bootstrap that etcd init has begun, even after a power cut", () => {
+  const [cluster, m1, m2, m3] = waiting(3);
+  const run = cluster.autoJoin.init();
+  assert.ok(cluster.until(() => m1.member !== undefined));
+  run.interrupt();
+  for (const host of [m2, m3]) host.crash();
+  assert.equal(init(cluster), "exists");
+  cluster.autoJoin.startAll();
+  assertHeals(cluster);
+});
+
+test("concurrent runs of etcd init create one cluster", () => {
+  const [cluster] = waiting(3);
+  const runs = [97n, 98n, 99n].map((machine) => cluster.autoJoin.init({ machine }));
+  assertHeals(cluster);
+  assert.ok(cluster.until(() => runs.every(({ isRunning }) => !isRunning)));
+  assert.deepEqual(runs.map(({ outcome }) => outcome!.kind).sort(), [
+    "created",
+    "exists",
+    "exists",
+  ]);
+});
+
+test("a request to bootstrap expires with time, and with the founder's process", () => {
+  const [cluster, m1] = waiting(3);
+  interruptInit(cluster, 4);
+  cluster.world.runFor(11_000);
+  replayRequests(cluster);
+  assertAllWait(cluster);
+  interruptInit(cluster, 4);
+  m1.kill();
+  m1.start();
+  cluster.world.runFor(1000);
+  replayRequests(cluster);
+  assertAllWait(cluster);
+  // The same delivery succeeds if it is in time.
+  interruptInit(cluster, 4);
+  replayRequests(cluster);
+  assertHeals(cluster);
+});
+
+test("founders that have all lost their disks wait, even if old requests arrive", () => {
+  const [cluster] = bootstrapped(3);
+  for (const host of cluster.autoJoin.hosts) host.wipe();
+  assertAllWait(cluster);
+  replayRequests(cluster);
+  assertAllWait(cluster);
+});
+
+test("a run of etcd init that has missed its cluster's whole life does not create another", () => {
+  const [cluster, m1] = waiting(3);
+  const run = cluster.autoJoin.init();
+  assert.ok(cluster.until(() => m1.member !== undefined));
+  cluster.world.network.isolate(OPERATOR_MACHINE);
+  assertHeals(cluster);
+  for (const host of cluster.autoJoin.hosts) host.wipe();
+  cluster.world.network.heal();
+  assertAllWait(cluster);
+  assert.equal(run.outcome?.kind, "failed");
 });
 
 for (const size of [2, 3]) {
@@ -154,12 +252,14 @@ for (const size of [2, 3]) {
   });
 }
 
-test("a wiped sole founder finds its cluster through the members that joined later", () => {
+test("a wiped sole founder waits until the members that joined later can reach it", () => {
   const [cluster, m1] = bootstrapped(1, 2);
   cluster.autoJoin.startAll();
   assertHeals(cluster);
   m1.wipe();
-  m1.start();
+  cluster.world.network.isolate(1n);
+  assertWaits(cluster, m1, /no founder has data/);
+  cluster.world.network.heal();
   assertHeals(cluster);
 });
 
@@ -304,17 +404,17 @@ test("a sole founder that was removed and wiped does not bootstrap a second clus
   assertHeals(cluster);
 });
 
-test("an announcement prevents a bootstrap even before its sender has been probed", () => {
-  const cluster = new TestCluster({ size: 2, autoJoin: { spareHosts: 1 } });
-  const [m1, m2, m3] = cluster.autoJoin.hosts as Hosts;
-  const { world } = cluster;
-  m1.start();
-  m2.start();
-  world.runFor(4500);
-  assert.equal(send(cluster, m3, 2n, { action: "announce", members: [recordOf(3n)] }), "");
-  // m2's probe of m3 is still pending when m1 asks m2 to prepare.
-  world.network.isolate(3n);
-  assertWaits(cluster, m1, /m2: it has not confirmed that none of its peers has data/);
+test("etcd init does not create a cluster on a founder that has heard of a running one", () => {
+  const [cluster, m1, m2, m3] = bootstrapped(1, 2);
+  cluster.autoJoin.startAll();
+  assertHeals(cluster);
+  m1.wipe();
+  m3.kill();
+  assertWaits(cluster, m1, /the cluster has no quorum/);
+  m2.kill();
+  assert.match(init(cluster), /^timed out: m1 is not ready: cannot tell .* \(m2: /);
+  cluster.autoJoin.startAll();
+  assertHeals(cluster);
 });
 
 test("a founder that was removed between preparing and starting joins under a new ID", () => {
@@ -355,11 +455,11 @@ test("a learner that cannot be promoted logs the reason", () => {
 });
 
 test("without a secret, a peer cannot make a member contact a plaintext URL", () => {
-  const cluster = new TestCluster({ size: 1, autoJoin: { spareHosts: 1 } });
-  const [m1, m2] = cluster.autoJoin.hosts as Hosts;
+  const [cluster, m1, m2] = bootstrapped(1, 1);
+  m1.kill();
   for (const host of cluster.autoJoin.hosts) host.configureAutoJoin({ secret: undefined });
   m1.start();
-  const members = [recordOf(2n, ["https://m2:2380", "http://169.254.169.254:80"])];
+  const members = [recordOf(2n, ["https://m2:2380", "http://other:80"])];
   assert.match(send(cluster, m2, 1n, { action: "announce", members }), /must use TLS/);
   assertHeals(cluster);
   const query = { version: "3.7.5" };
@@ -560,13 +660,6 @@ test("no data is given up while too few of the other members have usable data", 
   assertHeals(cluster);
 });
 
-test("a member with data that was set aside never bootstraps a cluster", () => {
-  const cluster = new TestCluster({ size: 1, autoJoin: true });
-  const [m1] = cluster.autoJoin.hosts as Hosts;
-  m1.machine.disk.makeDirectory("/data/member.evicted-1");
-  assertWaits(cluster, m1, /may not bootstrap because .* \/data\/member\.evicted-1/);
-});
-
 test("two members that wait for their volumes use them as soon as they are mounted", () => {
   const [cluster, m1, m2, m3] = bootstrapped(3);
   const ids = idsOf(m1);
@@ -578,17 +671,12 @@ test("two members that wait for their volumes use them as soon as they are mount
   assert.deepEqual(idsOf(m1), ids);
 });
 
-test("the cluster that forms when all volumes are late does not displace the original", () => {
+test("when all volumes are late, the members wait for them", () => {
   const [cluster, m1] = bootstrapped(3);
-  cluster.checks.allow(Rule.OneCluster, "all hosts start on empty mount points");
   const ids = idsOf(m1);
   toggleMounts(cluster, ...cluster.autoJoin.hosts);
-  assert.ok(cluster.autoJoin.awaitHealed());
-  for (const host of cluster.autoJoin.hosts) {
-    toggleMounts(cluster, host);
-    cluster.world.runFor(10_000);
-  }
-  assert.ok(cluster.checks.violations.delete(Rule.OneCluster));
+  assertAllWait(cluster);
+  for (const host of cluster.autoJoin.hosts) host.toggleMount();
   assertHeals(cluster);
   assert.deepEqual(idsOf(m1), ids);
 });
@@ -616,50 +704,4 @@ test("a learner that an operator has added is neither removed nor replaced", () 
   m3.kill();
   assertWaits(cluster, m2, /an operator has added a learner/);
   assert.deepEqual(members.confState().learners, learners);
-});
-
-test("founders that have all lost their disks wait while any of them finds a backup", () => {
-  const backup = { directory: "/backups", intervalMs: 3_600_000, keepCount: 0 };
-  const cluster = new TestCluster({ size: 3, autoJoin: { spareHosts: 0 }, options: { backup } });
-  const [a, b, c] = cluster.autoJoin.hosts as Hosts;
-  cluster.autoJoin.startAll();
-  assertHeals(cluster);
-  const { disk } = c.machine;
-  assert.ok(
-    cluster.world.runUntil(
-      () =>
-        disk.exists("/backups") && disk.list("/backups").some((name) => /\.db(\.gz)?$/.test(name)),
-      3_700_000,
-    ),
-  );
-  for (const host of [a, b]) host.wipe(["/data", "/backups"]);
-  c.wipe();
-  cluster.autoJoin.startAll();
-  assertWaits(cluster, a, /m3: .*\/backups has the backups of an earlier cluster/);
-  assertWaits(cluster, c, /may not bootstrap because \/backups has the backups/);
-
-  disk.remove("/backups");
-  cluster.autoJoin.acknowledged.clear();
-  cluster.checks.beginHistory();
-  assertHeals(cluster);
-});
-
-test("--auto-join cannot be enabled on a founder whose list lacks a majority of the voters", () => {
-  const cluster = TestCluster.started({ size: 3 });
-  const { initialCluster: all } = cluster.optionsOf(1);
-  const autoJoin = { secret: "the shared secret", peerUrls: [urlOf(1n)], mayBootstrap: true };
-  const alone = { initialCluster: new Map([...all].slice(0, 1)), autoJoin };
-  cluster.stop(1);
-  for (const _attempt of [1, 2]) {
-    assert.throws(() => cluster.start(1, alone), /lists only 1 of the cluster's 3 voters/);
-    cluster.kill(1);
-  }
-  cluster.start(1, { initialCluster: all, autoJoin });
-  // A cluster that outgrows its list must still be able to restart.
-  cluster.stop(1);
-  cluster.start(1, alone);
-  cluster.stop(2);
-  const joinsOnly = { ...autoJoin, peerUrls: [urlOf(2n)], mayBootstrap: false };
-  cluster.start(2, { initialCluster: new Map([...all].slice(1, 2)), autoJoin: joinsOnly });
-  assert.ok(cluster.awaitReady());
 });

@@ -4,12 +4,11 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { attempt } from "../../../src/io/task.ts";
 import { EvictionMonitor } from "../../../src/server/auto-join/eviction-monitor.ts";
 import { IdentityFile } from "../../../src/server/auto-join/identity-file.ts";
 import { JoinChannel, type PeerState } from "../../../src/server/auto-join/protocol.ts";
 import { Membership } from "../../../src/server/cluster/membership.ts";
-import { Rule } from "../features/auto-join.ts";
+import { AutoJoinFeature, Rule } from "../features/auto-join.ts";
 import { combine, replace } from "../mutants/replace.ts";
 import { JoinSimulation } from "./simulation.ts";
 
@@ -22,26 +21,20 @@ interface Mutant {
   readonly inject: () => () => void;
 }
 
-/** Makes every join request that fails look as if an empty member had accepted it. */
-function treatFailuresAsEmpty(): () => void {
-  return replace(JoinChannel.prototype, "send", (send) => {
-    return function* (this: JoinChannel, urls, request) {
-      const name = new URL(urls[0]!).hostname;
-      const id = BigInt(name.slice(1));
-      const members = [{ id, name, peerUrls: urls, isLearner: false, clientUrls: [] }];
-      const result = yield* attempt(send.call(this, urls, request));
-      if (!(result instanceof Error)) return result;
-      if (request.action === "admit") throw result;
-      return { isEmpty: true, clusterId: 0n, members };
+/** Makes `etcd init` start over after each outcome, as a supervisor would. */
+function repeatInit(): () => void {
+  return replace(AutoJoinFeature.prototype, "init", (init) => {
+    return function (this: AutoJoinFeature, options) {
+      return init.call(this, { ...options, onOutcome: () => this.init() });
     };
   });
 }
 
 const MUTANTS: readonly Mutant[] = [
   {
-    name: "an unreachable founder counts as empty",
+    name: "etcd init runs again by itself",
     violates: Rule.OneCluster,
-    inject: treatFailuresAsEmpty,
+    inject: repeatInit,
   },
   {
     name: "the identity file remains usable after the WAL was created",
@@ -57,7 +50,7 @@ const MUTANTS: readonly Mutant[] = [
       const restoreReceive = replace(JoinChannel.prototype, "receive", (receive) => {
         return function (this: JoinChannel, request, respond, handle) {
           receive.call(this, request, respond, (join, done) => {
-            const state = { isEmpty: true, clusterId: 0n, members: join.members };
+            const state = { isEmpty: true, ticket: 0n, self: join.members[0]! } as const;
             if (join.action === "admit") joiners.set(this, state);
             handle(join, done);
           });
@@ -73,17 +66,9 @@ const MUTANTS: readonly Mutant[] = [
     },
   },
   {
-    name: "a coordinator that reaches no cluster bootstraps one by itself",
+    name: "a second cluster lacks the writes of the first",
     violates: Rule.NoLostWrite,
-    inject: () =>
-      combine(
-        treatFailuresAsEmpty(),
-        replace(IdentityFile.prototype, "save", (save) => {
-          return function (this: IdentityFile, { id, founders }) {
-            return save.call(this, { id, founders: founders.slice(0, 1) });
-          };
-        }),
-      ),
+    inject: repeatInit,
   },
   {
     name: "an evicted member does not join again",

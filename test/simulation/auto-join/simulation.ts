@@ -1,10 +1,11 @@
 // One random run: hosts with --auto-join start in any order under a write load, while disks are
-// wiped or mounted late, processes crash or pause, and the network is cut, delays messages or
-// replays requests.
+// wiped, cloned, moved or mounted late, processes crash or pause, and the network is cut, delays
+// messages or replays requests. An operator runs `etcd init`, which is interrupted too, until the
+// cluster has served clients.
 //
 // In most runs a majority always keeps its data, and the cluster must heal and have every
 // acknowledged write. The other runs wipe any number of disks. Their cluster may stay unavailable,
-// or be bootstrapped again after a total loss, but all other invariants must still hold.
+// but all other invariants must still hold.
 
 import { memberPaths } from "../../../src/storage/data-dir.ts";
 import { type Host, Rule } from "../features/auto-join.ts";
@@ -21,6 +22,7 @@ const SHAPES = [
   [3, 0],
   [3, 0],
   [3, 2],
+  [1, 4],
   [5, 0],
 ] as const;
 const FAULT_PHASE_MS = 70_000;
@@ -29,6 +31,7 @@ const FAULT_GAPS_MS = [1500, 4000, 8000];
 const WRITE_INTERVAL_MS = 400;
 /** Joining and opening an empty data directory takes fewer disk operations than this. */
 const STARTUP_DISK_OPERATIONS = 90;
+const REPLAYING_MACHINE = 201n;
 
 export class JoinSimulation {
   readonly cluster: TestCluster;
@@ -42,6 +45,8 @@ export class JoinSimulation {
   readonly #intact: Set<Host>;
   /** Hosts that were wiped and whose old ID may still count toward the quorum. */
   readonly #wiped = new Set<Host>();
+  /** The first cluster that has served clients. There must never be another. */
+  #clusterId: bigint | undefined;
 
   constructor(seed: number) {
     this.#random = new SimRandom(`auto-join ${seed}`);
@@ -69,9 +74,12 @@ export class JoinSimulation {
     const { hosts } = autoJoin;
     const { violations } = checks;
     const maxGapMs = this.#pick(FAULT_GAPS_MS);
+    // `#operate` starts runs that can be interrupted.
+    autoJoin.initRun.interrupt();
     for (const host of hosts) this.#startLater(host);
     for (let faultAtMs = 0; world.nowMs < FAULT_PHASE_MS; ) {
       this.#runFor(this.#random.between(0, WRITE_INTERVAL_MS));
+      this.#operate();
       this.#recordReplacements();
       const { member } = this.#pick(hosts);
       if (member !== undefined) this.#survivePowerLoss(() => autoJoin.write(member));
@@ -82,6 +90,7 @@ export class JoinSimulation {
     world.network.heal();
     for (const { machine } of hosts) machine.disk.clearFaults();
     autoJoin.startAll();
+    if (this.#clusterId === undefined) autoJoin.init();
     if (this.#keepsMajority) {
       let isHealed = autoJoin.awaitHealed();
       if (isHealed) {
@@ -97,9 +106,35 @@ export class JoinSimulation {
       }
     } else {
       world.runFor(20_000);
-      autoJoin.checkWrites((member, clusterId) => member.clusterId === clusterId);
+      this.#replayEachRequest();
+      autoJoin.checkWrites();
     }
+    this.#operate();
     return violations;
+  }
+
+  /** Repeats `etcd init` until there is a cluster, and then checks that it is the only one. */
+  #operate(): void {
+    const { autoJoin, checks } = this.cluster;
+    const { hosts, initRun } = autoJoin;
+    if (this.#clusterId === undefined) {
+      this.#clusterId = hosts.find(({ node }) => node.isReady)?.clusterId;
+      // A run that has requested nothing yet would be a new request. The other kind may continue.
+      if (this.#clusterId !== undefined && !initRun.hasRequestedBootstrap) initRun.interrupt();
+      if (this.#clusterId !== undefined) return;
+      if (!initRun.isRunning) autoJoin.init({ onRequest: () => this.#mayInterruptInit() });
+      return;
+    }
+    const rival = hosts.find(({ clusterId = this.#clusterId }) => clusterId !== this.#clusterId);
+    if (rival !== undefined) checks.violations.set(Rule.OneCluster, rival.options.name);
+  }
+
+  /** Returns whether the current request is delivered. If not, it may still be replayed. */
+  #mayInterruptInit(): boolean {
+    if (!this.#random.oneIn(12)) return true;
+    const { initRun } = this.cluster.autoJoin;
+    this.cluster.world.schedule.after(0, () => initRun.interrupt());
+    return this.#random.oneIn(2);
   }
 
   #injectFault(): void {
@@ -124,6 +159,11 @@ export class JoinSimulation {
         network.isolate(id);
       },
       ...(this.#hasLateMounts ? [toggleMount, toggleMount, toggleMount] : []),
+      () => this.#wipeFounders(),
+      () => this.#mountAllLate(),
+      restart(() => this.#clone(this.#pick(hosts), host)),
+      // The member moves to a copy of its disk.
+      restart(() => host.swapDisk()()),
       () => this.#replayRequests(host),
       restart(() => host.crash()),
       restart(() => host.kill()),
@@ -132,6 +172,47 @@ export class JoinSimulation {
       () => network.cut(id, otherId),
       () => network.clog(id, otherId, this.#pick([500, 1500, 15_000]), random.between(0, 5000)),
     ])();
+  }
+
+  /** Wipes as many founders as this run allows, and hides them from the other hosts. */
+  #wipeFounders(): void {
+    const { world, autoJoin } = this.cluster;
+    const ids = autoJoin.hosts.map(({ machine }) => machine.id);
+    for (const host of this.#founders) {
+      this.#wipeIfAllowed(host);
+      this.#startLater(host);
+    }
+    const count = this.#founders.length;
+    world.network.partition(ids.slice(0, count), ids.slice(count));
+  }
+
+  /** After a power cut, all hosts run without their volumes for a while. */
+  #mountAllLate(): void {
+    // Until then, `etcd init` may be running, and would rightly create a cluster.
+    if (this.#clusterId === undefined) return;
+    const { hosts } = this.cluster.autoJoin;
+    const remounts = hosts.map((host) => host.swapDisk());
+    for (const host of hosts) host.start();
+    this.#runFor(this.#random.between(0, 4000));
+    this.#replayRequests(this.#pick(hosts));
+    this.#runFor(this.#random.between(0, 8000));
+    this.#operate();
+    for (const remount of remounts) remount();
+    for (const host of hosts) this.#startLater(host);
+  }
+
+  /** Boots `target` once from an image of `source`, on which it must not run a member. */
+  #clone(source: Host, target: Host): void {
+    if (source === target || !source.node.isReady) return;
+    const restore = target.swapDisk(source.machine.disk.image());
+    try {
+      target.start();
+    } catch (error) {
+      if (!/belongs to the member/.test(`${error}`)) throw error;
+    }
+    if (target.member !== undefined)
+      this.cluster.checks.violations.set(Rule.OneLogPerId, `a clone of ${source.options.name}`);
+    restore();
   }
 
   /** Delivers old join requests again, as if they had been delayed for arbitrarily long. */
@@ -150,11 +231,12 @@ export class JoinSimulation {
    */
   #replayEachRequest(): void {
     const { world } = this.cluster;
-    const { hosts, sentRequests } = this.cluster.autoJoin;
+    const { sentRequests } = this.cluster.autoJoin;
+    const { network } = world.machine(REPLAYING_MACHINE).start();
     const distinct = new Map(sentRequests.map((sent) => [JSON.stringify(sent.request), sent]));
     for (const { url, request } of distinct.values()) {
       let isDone = false;
-      world.network.networkOf(hosts[0]!.machine.id)!.request(url, request, () => {
+      network.request(url, request, () => {
         isDone = true;
       });
       this.cluster.until(() => isDone);
@@ -172,7 +254,7 @@ export class JoinSimulation {
 
   /** To the cluster, each change of the visible directory is the loss of a disk. */
   #toggleMountIfAllowed(host: Host): void {
-    if (!this.#tryLoseData(host)) return;
+    if (this.#clusterId === undefined || !this.#tryLoseData(host)) return;
     // The harness's own renames must not be interrupted.
     host.machine.disk.clearFaults();
     this.cluster.autoJoin.rebootAndToggleMount(host);
@@ -183,11 +265,6 @@ export class JoinSimulation {
     const intactCount = this.#intact.size - Number(this.#intact.has(host));
     const wipedCount = this.#wiped.size + Number(!this.#wiped.has(host));
     if (this.#keepsMajority && wipedCount >= intactCount) return false;
-    // Spare the only founder that still has data if the cluster also has other hosts. Empty
-    // founders form a second cluster if no other member can reach them, which is a documented
-    // limitation.
-    const isLastFounder = this.#founders.every((other) => (other === host) === !!other.clusterId);
-    if (isLastFounder && this.cluster.autoJoin.hosts.length > this.#founders.length) return false;
     this.#intact.delete(host);
     this.#wiped.add(host);
     return true;

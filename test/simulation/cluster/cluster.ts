@@ -445,7 +445,7 @@ export class SimCluster implements NodeObserver {
   optionsFor(number: number): MemberOptions {
     const numbers = Array.from({ length: this.plan.memberCount }, (_, id) => id + 1);
     const peerUrls = [urlOf(BigInt(number))];
-    const autoJoin = { secret: "the shared secret", peerUrls, mayBootstrap: true };
+    const autoJoin = { secret: "the shared secret", peerUrls };
     return memberOptions({
       ...this.plan.options,
       name: `m${number}`,

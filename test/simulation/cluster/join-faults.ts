@@ -1,10 +1,11 @@
-// The faults that --auto-join must handle: wiped, late-mounted and cloned disks, and a learner that
-// dies while it joins. Property: once the faults stop, every host is a voter again without an
-// operator, and auto-join has deleted no data.
+// The faults that --auto-join must handle: wiped, late-mounted, cloned and moved disks, and a
+// learner that dies while it joins. Property: after `etcd init`, no second cluster forms, every
+// host becomes a voter again without an operator, and auto-join deletes no data.
 //
 // ../auto-join/ covers what the reference model cannot: bootstrap races, and losing a majority.
 
 import { EVICTED_NAME } from "../../../src/server/auto-join/evicted-data.ts";
+import { InitRun } from "../auto-join/init-run.ts";
 import type { SimCluster } from "./cluster.ts";
 import type { Nemesis } from "./nemesis.ts";
 import type { SimNode } from "./sim-node.ts";
@@ -19,12 +20,25 @@ const UNMOUNTED_MS: readonly number[] = [100, 2000, 15_000];
 export class JoinFaults {
   readonly #cluster: SimCluster;
   readonly #nemesis: Nemesis;
+  #initRun: InitRun | undefined;
   #isUnmounted = false;
   #hasAddedLearner = false;
 
   constructor(cluster: SimCluster, nemesis: Nemesis) {
     this.#cluster = cluster;
     this.#nemesis = nemesis;
+    if (cluster.plan.features.has("autoJoin")) this.#init();
+  }
+
+  /** Runs `etcd init`, and repeats it if it fails. */
+  #init(): void {
+    const { world } = this.#cluster;
+    this.#initRun = new InitRun(world, {
+      flags: this.#cluster.optionsFor(1),
+      onOutcome: ({ kind }) => {
+        if (kind === "failed") world.schedule.after(0, () => this.#init());
+      },
+    });
   }
 
   wipe(preferred: SimNode): boolean {
@@ -41,6 +55,7 @@ export class JoinFaults {
   lateMount(preferred: SimNode): boolean {
     const cluster = this.#cluster;
     const { random } = this.#nemesis;
+    if (random.oneIn(3) && this.#mountAllLate()) return true;
     const node = this.#isUnmounted ? undefined : cluster.chooseVictim(preferred);
     if (node?.isReady !== true) return false;
     this.#isUnmounted = true;
@@ -63,7 +78,41 @@ export class JoinFaults {
     return true;
   }
 
-  /** Starts a new host from an image of a member's disk. It must refuse to start. */
+  /** After a power cut, all members start before their volumes are mounted. They must wait. */
+  #mountAllLate(): boolean {
+    const cluster = this.#cluster;
+    const { nodes } = cluster;
+    const { random } = this.#nemesis;
+    const areAllServing = nodes.every(({ isReady, options }) => isReady && options.autoJoin);
+    if (this.#isUnmounted || this.#initRun?.isRunning || !areAllServing) return false;
+    if (cluster.plan.operations.includes("members") || this.#hasAddedLearner) return false;
+    this.#isUnmounted = true;
+    cluster.trace.add("unmount all volumes");
+    cluster.count("fault all volumes late");
+    const volumes = nodes.map((node) => {
+      node.crash();
+      const volume = node.machine.disk.image();
+      node.machine.disk.mount();
+      return volume;
+    });
+    for (const node of nodes) cluster.start(node);
+    this.#nemesis.eventually(random.between(0, random.pick(UNMOUNTED_MS)), () => {
+      cluster.trace.add("mount all volumes");
+      this.#isUnmounted = false;
+      nodes.forEach((node, at) => {
+        require(!node.isUp, "there is never a second cluster", () => `m${node.number} started`);
+        node.kill();
+        node.machine.disk.mount(volumes[at]);
+        this.#nemesis.restartLater(node);
+      });
+    });
+    return true;
+  }
+
+  /**
+   * Starts a new host from an image of a member's disk. It must refuse to start. Sometimes the
+   * member then moves to such an image itself.
+   */
   clone(source: SimNode): boolean {
     if (!source.isReady || source.options.autoJoin === undefined) return false;
     const cluster = this.#cluster;
@@ -83,6 +132,11 @@ export class JoinFaults {
     clone.kill();
     require(!isUp, "a data directory belongs to one host", () =>
       `a clone of m${source.number} started`);
+    if (this.#nemesis.random.oneIn(2)) {
+      source.crash();
+      source.machine.disk.mount(source.machine.disk.image());
+      this.#nemesis.restartLater(source);
+    }
     return true;
   }
 
@@ -91,7 +145,8 @@ export class JoinFaults {
     const cluster = this.#cluster;
     const nemesis = this.#nemesis;
     // A cluster with a failed member does not accept additional ones.
-    if (this.#hasAddedLearner || cluster.nodes.some(({ staysDown }) => staysDown)) return false;
+    const hasFailed = cluster.nodes.some(({ staysDown }) => staysDown);
+    if (this.#hasAddedLearner || this.#isUnmounted || hasFailed) return false;
     this.#hasAddedLearner = true;
     const doomed = cluster.newNode(
       DOOMED_LEARNER_NUMBER,

@@ -1,5 +1,6 @@
 // Runs the hosts of a `TestCluster` with --auto-join and the same configuration, and checks the
-// invariants that must hold whatever happens to them.
+// invariants that must hold whatever happens to them. As in a Helm installation, one `etcd init`
+// waits for the founders from the start.
 
 import type { PeerRequest } from "../../../src/io/io.ts";
 import { confChangeOf } from "../../../src/server/conf-change.ts";
@@ -14,9 +15,11 @@ import {
 } from "../../../src/wire/generated/messages/raft.ts";
 import { encodePutRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
+import { InitRun, type InitRunOptions } from "../auto-join/init-run.ts";
 import type { HostDeps, ProcessIo, SimNode } from "../cluster/sim-node.ts";
 import { Violation } from "../cluster/violation.ts";
 import { urlOf } from "../sim-network.ts";
+import type { SimDirectoryNode } from "../sim-tree.ts";
 import type { TestCluster } from "../test-cluster.ts";
 import type { SimMachine } from "../world.ts";
 import type { Feature } from "./feature.ts";
@@ -129,17 +132,38 @@ export class Host {
     this.isMounted = !this.isMounted;
   }
 
+  /**
+   * Cuts the power, and replaces the whole disk with `image`, by default an empty one. Returns a
+   * function that cuts the power again and brings the original back.
+   */
+  swapDisk(image?: SimDirectoryNode): () => void {
+    const { disk } = this.machine;
+    const { clusterId, logNumber } = this;
+    this.crash();
+    const original = disk.image();
+    disk.mount(image);
+    this.clusterId = undefined;
+    this.beginLog();
+    return () => {
+      this.crash();
+      disk.mount(original);
+      Object.assign(this, { clusterId, logNumber });
+    };
+  }
+
   configureAutoJoin(changes: Partial<AutoJoinOptions>): void {
     this.options = { ...this.options, autoJoin: { ...this.options.autoJoin!, ...changes } };
   }
 }
 
 export class AutoJoinFeature implements Feature {
-  /** The founders come first, starting with the coordinator. */
+  /** The founders come first. */
   readonly hosts: readonly Host[];
-  /** The keys of the acknowledged writes, and the cluster that acknowledged each. */
-  readonly acknowledged: Map<string, bigint> = new Map();
-  /** The requests of empty members that can change state, for replaying them later. */
+  /** The latest run of `etcd init`. */
+  initRun: InitRun;
+  /** The keys of the acknowledged writes. */
+  readonly acknowledged: Set<string> = new Set();
+  /** The join requests that can change state, for replaying them later. */
   readonly sentRequests: { readonly url: string; readonly request: PeerRequest }[] = [];
   /** The IDs whose removal has been proposed. It can commit long after their data is back. */
   readonly proposedRemovals: Set<bigint> = new Set();
@@ -159,10 +183,24 @@ export class AutoJoinFeature implements Feature {
     this.#cluster = cluster;
     this.hosts = Array.from({ length: cluster.size + spareHosts }, (_, index) => {
       const peerUrls = [urlOf(BigInt(index + 1))];
-      const autoJoin = { secret: "the shared secret", peerUrls, mayBootstrap: true };
+      const autoJoin = { secret: "the shared secret", peerUrls };
       cluster.configure(index + 1, { autoJoin });
       return new Host(cluster, index + 1);
     });
+    this.initRun = this.init();
+  }
+
+  /** Starts `etcd init`, by default with the first host's flags. */
+  init(options: Partial<InitRunOptions> = {}): InitRun {
+    this.initRun = new InitRun(this.#cluster.world, {
+      flags: this.hosts[0]!.options,
+      ...options,
+      onRequest: (url, request) => {
+        this.#record(url, request);
+        return options.onRequest?.(url, request) ?? true;
+      },
+    });
+    return this.initRun;
   }
 
   /** Cuts a host's power, and mounts or unmounts its volume. */
@@ -179,12 +217,12 @@ export class AutoJoinFeature implements Feature {
   }
 
   /** Proposes a put of a new key, and returns the key. */
-  write({ admission, clusterId }: Member): string {
+  write({ admission }: Member): string {
     const key = `key${this.#writeCount++}`;
     const body = encodePutRequest({ key: Buffer.from(key) });
     admission.writeInternal(RequestField.Put, body, {
       settle: ({ error }) => {
-        if (error === null) this.acknowledged.set(key, clusterId);
+        if (error === null) this.acknowledged.add(key);
       },
       fail: () => {},
     });
@@ -208,20 +246,18 @@ export class AutoJoinFeature implements Feature {
 
   /**
    * Writes through every member, and checks that each member that commits its write also has the
-   * earlier writes that match `isRequired`. Returns the number of members that committed.
+   * earlier writes. Returns the number of members that committed.
    */
-  checkWrites(isRequired: (member: Member, clusterId: bigint) => boolean = () => true): number {
+  checkWrites(): number {
     const earlier = [...this.acknowledged];
     const members = this.hosts.flatMap(({ member }) => member ?? []);
     const keys = members.map((member) => this.write(member));
     this.#cluster.world.runUntil(() => keys.every((key) => this.acknowledged.has(key)), 5000);
     const committed = members.filter((_, at) => this.acknowledged.has(keys[at]!));
     for (const member of committed) {
-      const lost = earlier.find(
-        ([key, id]) => isRequired(member, id) && this.#cluster.read(member, key) === undefined,
-      );
+      const lost = earlier.find((key) => this.#cluster.read(member, key) === undefined);
       if (lost !== undefined) {
-        this.#report(Rule.NoLostWrite, `${member.options.name} lacks ${lost[0]}`);
+        this.#report(Rule.NoLostWrite, `${member.options.name} lacks ${lost}`);
       }
     }
     return committed.length;
@@ -232,7 +268,7 @@ export class AutoJoinFeature implements Feature {
   depsFor(_: SimNode, { network }: ProcessIo): Partial<HostDeps> {
     const sendRequest = network.request.bind(network);
     network.request = (url, request, done) => {
-      if (/prepare|admit/.test(request.path)) this.sentRequests.push({ url, request });
+      this.#record(url, request);
       sendRequest(url, request, done);
     };
     return {};
@@ -275,6 +311,10 @@ export class AutoJoinFeature implements Feature {
       const { type, nodeId } = confChangeOf(entry);
       if (type === ConfChangeType.ConfChangeRemoveNode) this.proposedRemovals.add(nodeId);
     }
+  }
+
+  #record(url: string, request: PeerRequest): void {
+    if (/prepare|bootstrap|admit/.test(request.path)) this.sentRequests.push({ url, request });
   }
 
   #hostOf({ number }: SimNode): Host {
