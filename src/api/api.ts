@@ -5,6 +5,7 @@
 import { KeyedMap } from "../base/keyed-map.ts";
 import type { Logger } from "../base/log.ts";
 import type { RequestBudget } from "../server/auth/held-request.ts";
+import { readWatchLead } from "../server/bootstrap/restored.ts";
 import { hashKv } from "../server/integrity/hash-kv.ts";
 import type { Member } from "../server/member/member.ts";
 import { RequestField } from "../wire/internal-raft-request.ts";
@@ -132,6 +133,7 @@ function serviceMethods(member: Member, budget: RequestBudget): [string, Method]
         watch: member.watch,
         watchScheduler: member.watchScheduler,
         memory: member.memory,
+        maxWatchLead: () => readWatchLead(member.backend),
         activity,
       },
       reauthorizer,

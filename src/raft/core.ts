@@ -119,6 +119,8 @@ export class Core {
   isLearner = false;
   /** True if this member must never lead again. See `Raft.resign`. */
   mustNotLead = false;
+  /** See `Raft.mayCampaign`. */
+  mayCampaign = true;
   /** The leader rejects further conf changes until this index has been applied. */
   pendingConfIndex = 0;
   uncommittedBytes = 0;

@@ -105,6 +105,11 @@ export class Raft {
     return this.#core.isWriteOverdue;
   }
 
+  /** The server clears this flag while this member may have forgotten votes or entries. */
+  set mayCampaign(value: boolean) {
+    this.#core.mayCampaign = value;
+  }
+
   /** Starts an election now, as if the election timeout had passed. */
   campaign(): void {
     startCampaign(this.#core, this.#core.options.preVote ? "pre-election" : "election");

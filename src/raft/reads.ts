@@ -14,6 +14,8 @@
 // term. If the two form a quorum (two of three voters), no leader of a later term existed before t.
 // This leader's commit index then covers everything committed before t, and no heartbeat is needed.
 // The follower's request does not confirm the leader's own reads, which may have started after t.
+// Nor does it count before the follower has acknowledged an entry in this term, because a follower
+// that has lost its disk may have forgotten a later vote.
 
 import { type Message, MessageType } from "../wire/generated/messages/raft.ts";
 import { type Core, messageTo, type ReadRequest } from "./core.ts";
@@ -53,7 +55,9 @@ export function isOnlyVoterAndLeader(core: Core): boolean {
 function confirmOrEnqueue(core: Core, request: ReadRequest): void {
   // No heartbeat is needed if the leader and the requester form a quorum (see the top of the file).
   // A single voter is a quorum by itself.
-  if (core.tracker.isPairQuorum(core.id, request.from)) respond(core, request);
+  const hasAcknowledged = (core.tracker.get(request.from)?.match ?? 0) > 0;
+  if (core.tracker.isPairQuorum(core.id, hasAcknowledged ? request.from : 0n))
+    respond(core, request);
   else enqueue(core, request);
 }
 

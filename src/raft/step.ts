@@ -286,7 +286,7 @@ export function startCampaign(core: Core, campaign: Campaign): void {
 
 function isPromotable(core: Core): boolean {
   const self = core.tracker.self;
-  if (core.mustNotLead) return false;
+  if (core.mustNotLead || !core.mayCampaign) return false;
   return self !== undefined && !self.isLearner && core.log.pendingSnapshot === undefined;
 }
 

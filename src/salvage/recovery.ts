@@ -26,6 +26,7 @@ import { finish, runInSlices, type Task } from "../io/task.ts";
 import { EvictedData } from "../server/auto-join/evicted-data.ts";
 import { catchError } from "../server/backup/backup-store.ts";
 import { saveSnapshot } from "../server/backup/replayer.ts";
+import { settleForced } from "../server/bootstrap/directory-facts.ts";
 import { clusterIdOf, memberIdOf } from "../server/cluster/identity.ts";
 import { recordForcedIncarnation } from "../server/cluster/incarnation.ts";
 import { confChangeOf, NO_CONF_STATE } from "../server/conf-change.ts";
@@ -384,11 +385,8 @@ export class Recovery {
     const hardState = { term, vote: 0n, commit: index };
     replaceWal(disk, wal, { metadata, hardState, snapshot });
 
-    records.reset("history");
-    records.attach(
-      { clusterId, memberId, lastIndex: index, durableIndex: () => index },
-      silentLogger,
-    );
+    const forced = { clusterId, memberId, lastIndex: index, durableIndex: () => index };
+    settleForced(records, forced, silentLogger);
     // No member has to be excluded, because the snapshot already has them as removed.
     recordForcedIncarnation(records, [], index);
     disk.rename(receivedPath, database);

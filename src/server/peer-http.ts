@@ -97,6 +97,29 @@ export function decodePeerMembers(bytes: Uint8Array): MemberRecord[] {
   });
 }
 
+/** A peer's response to GET /members. */
+export interface PeerMembers {
+  readonly clusterId: bigint;
+  readonly members: readonly MemberRecord[];
+  readonly headers: PeerResponse["headers"];
+}
+
+/** @throws Error if none of `urls` gives a usable response */
+export function fetchPeerMembers(
+  query: Pick<PeerQuery<PeerMembers>, "network" | "urls" | "onFailure">,
+  timeoutMs: number,
+): Task<PeerMembers> {
+  const read = ({ headers, body }: PeerResponse): PeerMembers => {
+    const members = decodePeerMembers(body);
+    const clusterId = headers["x-etcd-cluster-id"] ?? "";
+    if (!/^[0-9a-f]{1,16}$/i.test(clusterId)) {
+      throw new Error(`invalid cluster ID in the response: "${clusterId}"`);
+    }
+    return { clusterId: BigInt(`0x${clusterId}`), members, headers };
+  };
+  return queryPeer({ ...query, request: { method: "GET", path: "/members", timeoutMs }, read });
+}
+
 // A network without peers, for tools and tests.
 
 export const NO_NETWORK: Network = {

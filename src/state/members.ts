@@ -223,7 +223,7 @@ export class Members {
     const found: MemberCorrection[] = [];
     for (const { id, name, isLearner, peerUrls, clientUrls } of this.all()) {
       const loggedMember = logged.find(id);
-      const hasPublished = loggedMember !== undefined && loggedMember.clientUrls.length > 0;
+      const hasPublished = isPublished(loggedMember);
       const add = (description: string): void => {
         const attributes = hasPublished || name === "" ? {} : { name, clientUrls };
         found.push({
@@ -441,6 +441,11 @@ export function decodeMemberValue(parsed: unknown): MemberChange {
 /** Encodes the context of the change that promotes a learner. */
 export function encodePromotion(id: bigint): Uint8Array {
   return encoder.encode(`{"id":${id},"peerURLs":null,"isPromote":true}`);
+}
+
+/** Reports whether a member has started, because each publishes its client URLs when it does. */
+export function isPublished(member: MemberRecord | undefined): boolean {
+  return member !== undefined && member.clientUrls.length > 0;
 }
 
 /** Formats a member ID in hex, as in bucket keys and log messages. */

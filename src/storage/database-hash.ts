@@ -21,6 +21,7 @@ const SKIPPED_META_KEYS: ReadonlySet<string> = new Set(
     MetaKey.leaseEpoch,
     MetaKey.commitHint,
     MetaKey.checksums,
+    MetaKey.watchLead,
   ].map((key) => latin1(key)),
 );
 

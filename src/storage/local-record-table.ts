@@ -75,6 +75,8 @@ interface StoredRestore {
   readonly fingerprint: number;
   /** True once the member has joined the restored cluster. */
   readonly hasJoined: boolean;
+  /** By how many revisions the start of a watch may exceed the current revision. */
+  readonly watchLead?: number;
 }
 
 interface StoredAdmissions {
@@ -84,6 +86,8 @@ interface StoredAdmissions {
   readonly removalIndex: number;
   readonly tokens: readonly string[];
   readonly refuted?: readonly bigint[];
+  /** True if the member has joined its cluster, and was neither restored nor forced. */
+  readonly isJoiner?: boolean;
 }
 
 interface StoredProvenance {
@@ -109,6 +113,8 @@ interface StoredTimelineClaim {
   readonly archiveNumber?: number;
 }
 
+export type AbstentionReason = "unasked" | "wiped";
+
 export type PeerKind = "etcd" | "quorate" | "quorate-without-auto-maintenance";
 
 /** NAME=URL[,URL…] on one line. A stored record never matches, because it contains quotes. */
@@ -126,6 +132,7 @@ export const Records: {
   readonly incarnation: LocalRecord<StoredAdmissions>;
   readonly provenance: LocalRecord<StoredProvenance>;
   readonly lostEntries: LocalRecord<number>;
+  readonly abstention: LocalRecord<AbstentionReason>;
   readonly timeline: LocalRecord<string>;
   readonly timelineClaim: LocalRecord<StoredTimelineClaim>;
   readonly lastBackup: LocalRecord<string>;
@@ -245,6 +252,17 @@ export const Records: {
       action: "assume",
       value: Number.MAX_SAFE_INTEGER,
       effect: "the member does not vote under its ID again",
+    },
+  },
+  abstention: {
+    fileName: "quorate-abstention",
+    version: 1,
+    description: "[That the member must not vote yet](replication.md#a-member-without-data)",
+    belongsTo: "history",
+    ifCorrupted: {
+      action: "assume",
+      value: "wiped",
+      effect: "the member does not vote until a leader has caught it up",
     },
   },
   timeline: {

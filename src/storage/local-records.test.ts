@@ -18,7 +18,7 @@ function filled(seed = 1) {
   disk.makeDirectory(DIRECTORY);
   for (const directory of ["/", "/data"]) disk.syncDirectory(directory);
   const records = new LocalRecords(disk, DIRECTORY);
-  records.attach(LOG, silentLogger);
+  records.attach(LOG);
   records.write(Records.owner, "m1=http://m1:2380");
   records.write(Records.incarnation, ADMISSIONS);
   records.write(Records.timeline, "0123456789ab");
@@ -119,12 +119,11 @@ test("a reset deletes the records of that scope and of the shorter-lived ones", 
   assert.deepEqual(names(), ["owner"]);
 });
 
-test("records are deleted if the log has other IDs, or is older than they are", () => {
+test("a record is foreign to a log that has other IDs, or is older than it is", () => {
+  const { records } = filled();
+  assert.ok(!records.isForeign(Records.timeline, { ...LOG, lastIndex: 11 }));
   for (const change of [{ clusterId: 1n }, { memberId: 1n }, { lastIndex: 9 }]) {
-    const { records, names } = filled();
-    records.attach({ ...LOG, lastIndex: 11 }, silentLogger);
-    assert.equal(names().length, 4);
-    records.attach({ ...LOG, ...change }, silentLogger);
-    assert.deepEqual(names(), ["owner"]);
+    assert.ok(records.isForeign(Records.timeline, { ...LOG, ...change }));
+    assert.ok(!records.isForeign(Records.owner, { ...LOG, ...change }));
   }
 });

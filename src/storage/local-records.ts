@@ -8,7 +8,7 @@
 // do not know that these files exist. So every record may be absent, which gives etcd's behavior,
 // and a record must not outlive the data that it describes. For the second rule, a record is
 // stamped with the IDs in the WAL and with the applied index. A log never loses an applied entry,
-// so if it has other IDs or ends before a stamp, it has been replaced, and `attach` deletes the
+// so if it has other IDs or ends before a stamp, it has been replaced, and startup deletes the
 // records. The directory's records have no stamp, because they are needed before there is a log.
 //
 // All operations block on the disk, which is acceptable because records rarely change.
@@ -40,7 +40,7 @@ interface Stamp {
 }
 
 /** The log in the data directory. */
-interface AttachedLog {
+export interface AttachedLog {
   readonly clusterId: bigint;
   readonly memberId: bigint;
   /** The index of the last entry when the log was opened. */
@@ -140,20 +140,9 @@ export class LocalRecords {
     }
   }
 
-  /**
-   * Ties the records to the log that was just opened or created, and deletes those of any other
-   * log. Until then, only the directory's records can be written.
-   *
-   * @throws an I/O error
-   */
-  attach(attached: AttachedLog, log: Logger): void {
+  /** Ties later writes to this log. Until then, only the directory's records can be written. */
+  attach(attached: AttachedLog): void {
     this.#attached = attached;
-    const foreign = ALL_RECORDS.find((record) => this.isForeign(record, attached));
-    if (foreign === undefined) return;
-    log.warn("deleting local records, because the WAL has been replaced", {
-      path: this.pathOf(foreign),
-    });
-    this.reset("log");
   }
 
   /** Reports whether the record was written for another log. @throws an I/O error */

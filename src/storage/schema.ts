@@ -19,6 +19,7 @@
 //                                                         such as the ID of the index checkpoint;
 //                                                         see `CommitHint` (store.ts)
 //                     quorateChecksums                    two u32 BE; see checksum.ts
+//                     quorateWatchLead                    u64 BE; see bootstrap/restored.ts
 //                     quorateTombstones + revision        see tombstone-journal.ts
 //                     quorateSummary + number             see tombstone-summary.ts
 //   lease             id u64 BE                           leasepb.Lease
@@ -69,6 +70,7 @@ export const MetaKey: {
     | "quorateIndex"
     | "leaseEpoch"
     | "checksums"
+    | "watchLead"
     | "tombstoneJournal"
     | "commitHint"]: Uint8Array;
 } = {
@@ -82,6 +84,7 @@ export const MetaKey: {
   quorateIndex: latin1Bytes("quorateIndex"),
   leaseEpoch: latin1Bytes("quorateLeaseEpoch"),
   checksums: latin1Bytes("quorateChecksums"),
+  watchLead: latin1Bytes("quorateWatchLead"),
   commitHint: latin1Bytes("quorateSavedIndex"),
   tombstoneJournal: latin1Bytes(TOMBSTONE_JOURNAL_PREFIX),
 };

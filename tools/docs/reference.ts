@@ -14,6 +14,7 @@ import { FLAG_SECTIONS, FLAGS } from "../../src/config/flags.ts";
 import { etcdHasFlag } from "../../src/config/releases.ts";
 import { gatewayRoutes } from "../../src/net/gateway/gateway.ts";
 import { proxyCommands } from "../../src/proxy/commands.ts";
+import { OUTCOMES } from "../../src/server/bootstrap/verdict.ts";
 import { ALL_RECORDS, type CorruptionPolicy } from "../../src/storage/local-record-table.ts";
 import { policyOf } from "../../src/wire/method-policy.ts";
 import { PROBLEMS } from "../../src/wire/problem-table.ts";
@@ -64,7 +65,7 @@ function compatibilityPage(): string {
   return page.replace(row, ours.map(({ name }) => code(`--${name}`)).join(", "));
 }
 
-/** Returns the handwritten storage page, with a current table after its NOTICE. */
+/** Returns the handwritten storage page, with a current table after each NOTICE. */
 function storagePage(): string {
   const rows = ALL_RECORDS.map(({ fileName, description, belongsTo, ifCorrupted }) => [
     code(fileName),
@@ -72,10 +73,18 @@ function storagePage(): string {
     belongsTo,
     policyText(ifCorrupted),
   ]);
+  const verdicts = Object.entries(OUTCOMES).map(([verdict, { cause, action }]) => [
+    verdict,
+    cause,
+    typeof action === "object"
+      ? `The records of the *${action.reset}* are deleted`
+      : { keep: "All records are kept", refuse: "The member does not start" }[action],
+  ]);
   const blocks = read(STORAGE_PAGE).split("\n\n");
-  const at = blocks.indexOf(NOTICE);
-  if (at < 0) throw new Error(`${STORAGE_PAGE} does not contain ${NOTICE}`);
-  blocks[at + 1] = table(["File in `member/`", "Contents", "Belongs to", "If corrupted"], rows);
+  const [first, last] = [blocks.indexOf(NOTICE), blocks.lastIndexOf(NOTICE)];
+  if (first === last) throw new Error(`${STORAGE_PAGE} does not contain ${NOTICE} twice`);
+  blocks[first + 1] = table(["File in `member/`", "Contents", "Belongs to", "If corrupted"], rows);
+  blocks[last + 1] = table(["Verdict", "Cause", "Result"], verdicts);
   return blocks.join("\n\n");
 }
 

@@ -6,6 +6,10 @@
 //              reason. Permissions are checked here, and again whenever a permission is revoked.
 //   cancel   → canceled. Unknown IDs are ignored.
 //   progress → the revision up to which all of the stream's watchers are synced (ID -1)
+//
+// A restore can move the revision backward, and a watch that resumes in the future would skip every
+// change up to its start. So after a restore, a watch that starts too far ahead is canceled as
+// after a compaction. In any other cluster, it waits for its revision, as in etcd.
 
 import { copyOf } from "../../base/copy-bytes.ts";
 import { Fifo } from "../../base/fifo.ts";
@@ -47,6 +51,8 @@ interface WatchBackend extends ServiceContext {
   readonly watch: WatchableStore;
   readonly watchScheduler: WatchScheduler;
   readonly memory: Pick<MemoryAdmission, "checkWatcher">;
+  /** Returns by how many revisions the start of a watch may exceed the current revision. */
+  readonly maxWatchLead: () => number;
   readonly activity: Pick<ClientActivity, "watchCalls">;
 }
 
@@ -134,17 +140,9 @@ class WatchCall implements StreamHandler, AuthorizedCall {
     this.#reauthorizer = reauthorizer;
     reauthorizer.add(this);
     member.activity.watchCalls.add(this);
-    // The callback reports a watcher that was removed because its next revision was compacted.
-    this.stream = member.watch.openStream(call, (id, compactRevision) => {
-      this.#rememberCanceled(id);
-      // As in etcd, the header has no revision.
-      this.#send({
-        header: member.headers.encode(0),
-        watchId: id,
-        canceled: true,
-        compactRevision,
-      });
-    });
+    this.stream = member.watch.openStream(call, (id, compactRevision) =>
+      this.#reportCompacted(id, compactRevision),
+    );
     this.stream.onError = (error) => {
       const fields = { method: Paths.Watch.Watch, "remote-addr": call.remoteAddress };
       this.fail(toInternalError(member.log, error, fields));
@@ -157,6 +155,18 @@ class WatchCall implements StreamHandler, AuthorizedCall {
     this.stream.onTransferEnded = () => {
       for (const response of this.#takeHeldResponses()) this.#send(response);
     };
+  }
+
+  /** Reports a watcher that was removed because the history that it needs is gone. */
+  #reportCompacted(watchId: bigint, compactRevision: number): void {
+    this.#rememberCanceled(watchId);
+    // As in etcd, the header has no revision.
+    this.#send({
+      header: this.#member.headers.encode(0),
+      watchId,
+      canceled: true,
+      compactRevision,
+    });
   }
 
   #rememberCanceled(id: bigint): void {
@@ -215,17 +225,29 @@ class WatchCall implements StreamHandler, AuthorizedCall {
     const { createRequest, cancelRequest } = request;
     if (createRequest !== undefined) {
       const rejection = this.#authorize(createRequest);
-      if (rejection !== null && !isCaughtUp && this.#member.reads.mayBeStale)
-        this.#catchUp(createRequest);
+      const { reads } = this.#member;
+      const mayBeWrong =
+        rejection === null
+          ? this.#startsInLostHistory(createRequest) && !reads.isReady
+          : reads.mayBeStale;
+      if (mayBeWrong && !isCaughtUp) this.#catchUp(createRequest);
       else this.#create(createRequest, rejection);
     } else if (cancelRequest !== undefined) this.#cancel(cancelRequest.watchId);
     else if (request.progressRequest !== undefined) this.#handleProgressRequest();
   }
 
+  /** The result is final only if this member has caught up. */
+  #startsInLostHistory({ startRevision }: WatchCreateRequest): boolean {
+    const lead = startRevision - this.#member.mvcc.currentRevision;
+    // The limit is at least 1, and reading it costs a lookup in the database.
+    return lead > 1 && lead > this.#member.maxWatchLead();
+  }
+
   /**
    * Waits until this member has applied all committed entries, as for a linearizable read (a read
    * barrier), and then repeats the permission check and handles the create request. The user or
-   * role may be in entries that were not applied yet. Later requests are queued meanwhile.
+   * role, or the start revision, may be in entries that were not applied yet. Later requests are
+   * queued meanwhile.
    */
   #catchUp(request: WatchCreateRequest): void {
     // Copy the key and range end, because the decoded request points into the socket's read buffer.
@@ -247,7 +269,12 @@ class WatchCall implements StreamHandler, AuthorizedCall {
       this.#lastSuccessfulCatchUp = this.#catchUpCount;
       resume();
     };
-    this.#member.reads.wait({ ready, fail: resume });
+    const fail = (error: RpcError): void => {
+      // Without a quorum, it is unknown whether the revision exists, so the client has to retry.
+      if (this.#deniedRequest && this.#startsInLostHistory(this.#deniedRequest)) this.fail(error);
+      else resume();
+    };
+    this.#member.reads.wait({ ready, fail });
   }
 
   /** Handles queued requests in order, until one of them needs another read barrier. */
@@ -301,7 +328,10 @@ class WatchCall implements StreamHandler, AuthorizedCall {
       id: request.watchId,
     });
     this.#send({ header: this.#member.headers.encode(), watchId: watcher.id, created: true });
-    if (request.progressNotify && this.#timer === undefined) this.#scheduleProgress();
+    if (this.#startsInLostHistory(request)) {
+      this.#member.watch.cancel(this.stream, watcher.id);
+      this.#reportCompacted(watcher.id, this.#member.mvcc.currentRevision);
+    } else if (request.progressNotify && this.#timer === undefined) this.#scheduleProgress();
   }
 
   #rejectionReason(

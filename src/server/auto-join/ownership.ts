@@ -16,13 +16,15 @@ import type { LocalRecords } from "../../storage/local-records.ts";
 
 type Owner = Pick<MemberRecord, "name" | "peerUrls">;
 
+/** This member's flags. `aliasUrls` are other URLs that are known to lead to it. */
+type Self = Owner & { readonly aliasUrls?: readonly string[] | undefined };
+
 export class Ownership {
   readonly #records: LocalRecords;
   readonly #dataDir: string;
-  readonly #self: Owner;
+  readonly #self: Self;
 
-  /** `self` has the values of --name and --initial-advertise-peer-urls. */
-  constructor(disk: Disk, options: DataDirOptions, self: Owner) {
+  constructor(disk: Disk, options: DataDirOptions, self: Self) {
     this.#records = localRecordsOf(disk, options);
     this.#dataDir = options.dataDir;
     this.#self = self;
@@ -38,26 +40,31 @@ export class Ownership {
   }
 
   /**
-   * Records this member as the owner of a directory that has data, unless it has another owner.
-   * `listed` is the record of the directory's member ID in the membership, if there is one yet.
-   * `aliasUrls` are other URLs that are known to lead to this member.
-   *
-   * @throws Error that explains how to change the owner
+   * Says what confirms this member as the owner. `listed` is the record of the directory's member
+   * ID in the membership, if there is one yet.
    */
-  claim(listed: MemberRecord | undefined, aliasUrls: readonly string[] | undefined): void {
-    if (this.isRecorded) return;
-    const { name, peerUrls } = this.#self;
-    const self = ownerText(this.#self);
-    // A member has no name until it has started for the first time.
-    const listedOwner = listed && ownerText({ ...listed, name: listed.name || name });
-    const owner = this.#records.read(Records.owner) ?? listedOwner;
-    const alias = ownerText({ name, peerUrls: aliasUrls ?? peerUrls });
-    if (owner === undefined || listedOwner === self || listedOwner === alias) {
-      this.record();
-      return;
-    }
+  confirmedBy(listed: MemberRecord | undefined): "unchanged" | "membership" | "nothing" {
+    if (this.isRecorded || this.#owner(listed) === undefined) return "unchanged";
+    const { name, peerUrls, aliasUrls = peerUrls } = this.#self;
+    const accepted = [peerUrls, aliasUrls].map((urls) => ownerText({ name, peerUrls: urls }));
+    return listed && accepted.includes(this.#listedOwner(listed)) ? "membership" : "nothing";
+  }
+
+  #owner(listed: MemberRecord | undefined): string | undefined {
+    return this.#records.read(Records.owner) ?? (listed && this.#listedOwner(listed));
+  }
+
+  /** A member has no name until it has started for the first time. */
+  #listedOwner(listed: MemberRecord): string {
+    return ownerText({ ...listed, name: listed.name || this.#self.name });
+  }
+
+  /** Returns the error that explains how to change the owner. */
+  refusal(listed: MemberRecord | undefined): Error {
+    const { peerUrls } = this.#self;
+    const [owner, self] = [this.#owner(listed), ownerText(this.#self)];
     const id = listed === undefined ? "ID" : idText(listed.id);
-    throw new Error(
+    return new Error(
       `${this.#dataDir} belongs to the member ${owner}, but --name and ` +
         `--initial-advertise-peer-urls specify ${self}; if the directory is a copy, for example ` +
         "from a disk image, remove it so that this host joins as a new member; to rename or move " +

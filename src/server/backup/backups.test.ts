@@ -76,7 +76,7 @@ class Harness {
     const { backend, mvcc, state } = member;
     const records = new LocalRecords(disk, "/data/member");
     const ids = { clusterId: member.clusterId, memberId: member.id };
-    records.attach({ ...ids, lastIndex: 0, durableIndex: () => 0 }, silentLogger);
+    records.attach({ ...ids, lastIndex: 0, durableIndex: () => 0 });
     const list = listSynchronously(disk);
     this.tasks = new TaskScope();
     const source = new BackupSource({

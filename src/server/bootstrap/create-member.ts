@@ -22,6 +22,7 @@ import type { PasswordHasher } from "../auth/passwords.ts";
 import { createAuth } from "../auth/subsystem.ts";
 import { createAutoJoin } from "../auto-join/subsystem.ts";
 import { type BackupHost, createBackup } from "../backup/subsystem.ts";
+import { Abstention, lostDataError } from "../cluster/abstention.ts";
 import { guardIncarnation } from "../cluster/incarnation.ts";
 import { type ClusterSubsystem, createCluster } from "../cluster/subsystem.ts";
 import type { MemberCore } from "../core.ts";
@@ -44,6 +45,7 @@ import { PauseMeter } from "../pause-meter.ts";
 import { NO_NETWORK } from "../peer-http.ts";
 import { Repair } from "../repair/in-quarantine.ts";
 import { handleLostEntries } from "../repair/lost-entries.ts";
+import { lostEntriesProblem } from "../repair/plan.ts";
 import { Applier, type CachedTime } from "../replication/applier.ts";
 import { Loop } from "../replication/loop.ts";
 import { Peers } from "../replication/peers.ts";
@@ -99,7 +101,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     members,
     records: dataDir.records,
     network: unguardedNetwork,
-    appliedIndex: backend.appliedIndex,
+    joinedMembers: booted.remotes,
     isJustRestored: isJustRestored(),
   });
   const core: MemberCore = {
@@ -298,7 +300,6 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     snapshots,
     maintenance,
     backups,
-    archiver,
     evictedData: autoJoin?.evictedData,
     processStats: deps.processStats,
     cpuMs: deps.cpuMs,
@@ -331,6 +332,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     rpc,
     joinService: autoJoin?.joinService,
   });
+  const abstention = booted.abstention && new Abstention(core, booted.abstention);
   const peers = new Peers({
     ...core,
     sender: snapshots.sender,
@@ -340,7 +342,12 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     configuredPeerUrls: options.initialCluster.get(options.name) ?? [],
     isRepairing,
     onHeartbeat: (senderId) => health.links.onHeartbeat(senderId),
-    onEntriesLost: (index) => handleLostEntries(core, index),
+    // A wiped member is known to lack entries, and may still catch up from a later leader.
+    onEntriesLost: (index) =>
+      abstention?.isOver === false
+        ? core.fatal(lostDataError(memberId, lostEntriesProblem(index, raft.lastIndex)))
+        : handleLostEntries(core, index),
+    admits: (message) => abstention === undefined || abstention.admits(message),
     failoverRank: () => placement.failoverRank(),
     handleRequest: (request, respond) => peerRequests.handle(request, respond),
     onRemoved: autoJoin ? () => autoJoin.evictionMonitor.onRemoved() : stopPermanently,
@@ -409,7 +416,9 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     health.links,
     usage,
     maintenance.scheduler,
-    ...[autoJoin?.joinService, archiver, backups].filter((service) => service !== undefined),
+    ...[abstention, autoJoin?.joinService, archiver, backups].filter(
+      (service) => service !== undefined,
+    ),
   ];
   const recordExit = (error: Error): void => {
     // A write to a hung disk would keep the process from exiting.

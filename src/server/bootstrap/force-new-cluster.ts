@@ -39,6 +39,7 @@ import { EvictedData } from "../auto-join/evicted-data.ts";
 import { recordForcedIncarnation } from "../cluster/incarnation.ts";
 import { confChangeOf } from "../conf-change.ts";
 import type { MemberOptions } from "../options.ts";
+import { settleForced } from "./directory-facts.ts";
 import {
   type BackendOptionName,
   checkHasDatabase,
@@ -125,7 +126,16 @@ export async function forceNewCluster(deps: ForceDeps): Promise<number> {
       const commit = Math.max(hardState.commit, backend.appliedIndex, snapshot.index);
       const entries = withoutOwnRemoval(contents.entries, nodeID, commit, log);
       const lastKeptIndex = Math.max(commit, entries.at(-1)?.index ?? 0);
-      const isLearnerById = membersAfter(backend, entries);
+      const { isLearnerById, removedIds } = membersAfter(backend, entries);
+      // A removed ID can never be added again. etcd fails with the same words.
+      if (removedIds.includes(nodeID)) {
+        throw new UnusableDataError(
+          `cannot force a new cluster: member ${idText(nodeID)} has been permanently removed from ` +
+            "its cluster (removed all voters)",
+          "force a member that is still in the cluster, or restore this member's database with " +
+            '"etcdutl snapshot restore --skip-hash-check"',
+        );
+      }
       const changes = changesToSingleMember(isLearnerById, nodeID, hardState.term, lastKeptIndex);
       const hasDiscarded = entries.length < contents.entries.length;
       // The WAL forgets the discarded entries only when a new entry overwrites them.
@@ -137,9 +147,8 @@ export async function forceNewCluster(deps: ForceDeps): Promise<number> {
       // The only record that is written below follows the `append`, which makes this index durable.
       const { records } = dataDir;
       const durableIndex = (): number => newCommit;
-      records.attach({ clusterId: clusterID, memberId: nodeID, lastIndex, durableIndex }, log);
-      // The history may diverge from the old cluster's here, so later backups need a new timeline.
-      records.reset("history");
+      const ids = { clusterId: clusterID, memberId: nodeID };
+      settleForced(records, { ...ids, lastIndex, durableIndex }, log);
       new EvictedData(disk, options).unmark();
       await append(wal, forcedEntries, { ...hardState, commit: newCommit });
       const removed = [...isLearnerById.keys()].filter((id) => id !== nodeID);
@@ -184,21 +193,26 @@ function withoutOwnRemoval(
   return entries.slice(0, at);
 }
 
-/** Returns the membership after the last entry, as a map from member ID to `isLearner`. */
-function membersAfter(backend: Backend, entries: readonly Entry[]): ReadonlyMap<bigint, boolean> {
+/** Returns the membership after the last entry. */
+function membersAfter(
+  backend: Backend,
+  entries: readonly Entry[],
+): { isLearnerById: ReadonlyMap<bigint, boolean>; removedIds: readonly bigint[] } {
   const members = new Members(backend, { maxLearners: Infinity, serverVersion: ETCD_VERSION });
   members.restore();
   const isLearnerById = new KeyedMap(members.all().map(({ id, isLearner }) => [id, isLearner]));
+  const removedIds = [...members.removed()];
   for (const entry of entries) {
     const isApplied = entry.index <= backend.appliedIndex;
     if (isApplied || entry.type !== EntryType.EntryConfChange) continue;
     const change = confChangeOf(entry);
-    if (change.type === ConfChangeType.ConfChangeRemoveNode) isLearnerById.delete(change.nodeId);
-    else if (change.type !== ConfChangeType.ConfChangeUpdateNode) {
+    if (change.type === ConfChangeType.ConfChangeRemoveNode) {
+      if (isLearnerById.delete(change.nodeId)) removedIds.push(change.nodeId);
+    } else if (change.type !== ConfChangeType.ConfChangeUpdateNode) {
       isLearnerById.set(change.nodeId, change.type === ConfChangeType.ConfChangeAddLearnerNode);
     }
   }
-  return isLearnerById;
+  return { isLearnerById, removedIds };
 }
 
 /**

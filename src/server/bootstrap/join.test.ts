@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { type Logger, silentLogger } from "../../base/log.ts";
+import { silentLogger } from "../../base/log.ts";
 import type { PeerRequest, PeerResponse } from "../../io/io.ts";
 import { PeerError } from "../../io/peer-error.ts";
 import { toPromise } from "../../io/task.ts";
@@ -36,14 +36,16 @@ interface Scenario {
   down?: readonly string[];
   configured?: readonly MemberRecord[];
   maxLearners?: number;
-  log?: Logger;
+  /** The member lists of the peers that differ from `existing`, by URL. */
+  lagging?: Readonly<Record<string, readonly MemberRecord[]>>;
   compareUrls?: () => Promise<boolean>;
 }
 
 function network({ existing = EXISTING, clusterVersion = "3.7.0", ...scenario }: Scenario) {
-  const respondTo = (path: string): PeerResponse => {
+  const respondTo = (url: string, path: string): PeerResponse => {
+    const members = scenario.lagging?.[url] ?? existing;
     const headers = { "x-etcd-cluster-id": "cc" };
-    if (path === "/members") return { status: 200, headers, body: encodePeerMembers(existing) };
+    if (path === "/members") return { status: 200, headers, body: encodePeerMembers(members) };
     const versions = { etcdserver: "3.7.5", etcdcluster: clusterVersion };
     const text =
       path === "/version" ? JSON.stringify(versions) : `${scenario.isDowngrading === true}`;
@@ -57,7 +59,7 @@ function network({ existing = EXISTING, clusterVersion = "3.7.0", ...scenario }:
     ): void {
       if (scenario.down?.includes(url) === true)
         done(new PeerError("refused", "connection refused"));
-      else done(respondTo(request.path));
+      else done(respondTo(url, request.path));
     },
   };
 }
@@ -66,7 +68,7 @@ function join(scenario: Scenario) {
   return toPromise(
     joinCluster({
       network: network(scenario),
-      log: scenario.log ?? silentLogger,
+      log: silentLogger,
       name: "m3",
       members: scenario.configured ?? CONFIGURED,
       options: { electionMs: 1000, maxLearners: scenario.maxLearners ?? 1 },
@@ -82,14 +84,19 @@ test("a joining member gets the IDs that the cluster assigned", async () => {
   assert.deepEqual(joined, { memberId: 3n, clusterId: 0xccn, members: EXISTING });
 });
 
-test("a member that has run before and joins without its data gets a warning", async () => {
-  const warnings: string[] = [];
-  const log = { ...silentLogger, warn: (text: string) => void warnings.push(text) };
-  await join({ log });
-  assert.deepEqual(warnings, []);
-  const existing = [...EXISTING.slice(0, 2), member(3n, "m3", "http://3", { clientUrls: ["c"] })];
-  await join({ log, existing });
-  assert.deepEqual(warnings, ["this member has run before and is rejoining without its data"]);
+const PUBLISHED = member(3n, "m3", "http://3", { clientUrls: ["http://c3"] });
+
+test("a joining member learns that it has run before, even if the first peer is lagging", async () => {
+  const existing = [...EXISTING.slice(0, 2), PUBLISHED];
+  const joined = await join({ existing, lagging: { "http://1": EXISTING } });
+  assert.deepEqual(joined.members, existing);
+});
+
+test("a wiped member does not join if the others are no quorum without it", async () => {
+  await assert.rejects(
+    join({ existing: [EXISTING[0]!, PUBLISHED], configured: [CONFIGURED[0]!, CONFIGURED[2]!] }),
+    /cannot elect a leader without it; .*"etcdctl member replace 3"/,
+  );
 });
 
 test("joining fails without a response, or if members or URLs differ", async () => {
@@ -131,9 +138,9 @@ test("a member of a new cluster that has run before does not start with an empty
     toPromise(
       checkNotBootstrapped({ network: network(scenario), name: "m3", members: CONFIGURED }),
     );
-  await assert.rejects(check({ existing }), {
-    message: "member 5d has already been bootstrapped",
-  });
+  const message = /^member 5d has already been bootstrapped; .*"etcdctl member replace 5d"/;
+  await assert.rejects(check({ existing }), { message });
+  await assert.rejects(check({ existing, lagging: { "http://1": [] } }), { message });
   await check({ existing: CONFIGURED });
   await check({ existing, down: ["http://1", "http://2"] });
 });

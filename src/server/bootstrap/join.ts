@@ -2,15 +2,17 @@
 //
 //   --initial-cluster-state=existing   fetches the membership, including the IDs that the cluster
 //                                      has assigned, and checks that this version can join
-//   --initial-cluster-state=new        checks whether this member has run before and lost its data,
-//                                      in which case it must not return with an empty log
+//   --initial-cluster-state=new        checks whether this member has run before, as etcd does
+//
+// Either way, a member that may have run before does not vote yet (cluster/abstention.ts).
 
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { KeyedMap, KeyedSet } from "../../base/keyed-map.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Network, PeerResponse } from "../../io/io.ts";
-import { attempt, type Task, waitFor } from "../../io/task.ts";
-import { compareMajorMinor, idText, type MemberRecord } from "../../state/members.ts";
+import { all, attempt, type Task, waitFor } from "../../io/task.ts";
+import { compareMajorMinor, idText, isPublished, type MemberRecord } from "../../state/members.ts";
+import { alreadyBootstrappedError, lostDataError } from "../cluster/abstention.ts";
 import {
   clusterVersionOf,
   FULL_STOP_ADVICE,
@@ -18,7 +20,8 @@ import {
   needsFullStop,
 } from "../cluster/version-monitor.ts";
 import { type JoinedCluster, MIN_CLUSTER_VERSION, requestTimeoutMs } from "../options.ts";
-import { decodePeerMembers, errorTextOf, queryPeer } from "../peer-http.ts";
+import { errorTextOf, fetchPeerMembers, type PeerMembers, queryPeer } from "../peer-http.ts";
+import { lastResort } from "../repair/plan.ts";
 
 interface JoinDeps {
   readonly network: Pick<Network, "request">;
@@ -42,19 +45,10 @@ const MEMBERS_TIMEOUT_MS = 10_000;
 /** Timeout for checking whether this member has run before. Unresponsive members are skipped. */
 const BOOTSTRAP_TIMEOUT_MS = 1000;
 
-interface RemoteCluster {
-  readonly clusterId: bigint;
-  readonly members: readonly MemberRecord[];
-}
-
 /** @throws Error that says why this member cannot join */
 export function* joinCluster(deps: JoinDeps): Task<JoinedCluster> {
-  const { name, log, options } = deps;
-  const cluster = yield* attempt(
-    fetchCluster(deps, MEMBERS_TIMEOUT_MS, (address, error) =>
-      log.warn("failed to get cluster response", { address, error }),
-    ),
-  );
+  const { name, options } = deps;
+  const cluster = yield* attempt(fetchCluster(deps));
   if (cluster instanceof Error) {
     throw new Error(`cannot fetch cluster info from peer urls: ${cluster.message}`);
   }
@@ -64,30 +58,42 @@ export function* joinCluster(deps: JoinDeps): Task<JoinedCluster> {
     throw new Error("incompatible with current running cluster");
   }
   checkLearnerLimit(cluster.members, options.maxLearners);
-  const local = cluster.members.find(({ id }) => id === memberId);
-  if (local !== undefined && local.clientUrls.length > 0) {
-    // Client URLs are published at startup, so this member has run before. Only warn, because
-    // operators commonly wipe a corrupted data directory and rejoin. In etcd, such a rejoin works
-    // if the leader has changed in the meantime.
-    log.warn("this member has run before and is rejoining without its data", {
-      "local-member-id": idText(memberId),
-      advice:
-        "replace it instead, because voting with an empty log can lose acknowledged " +
-        `writes: "etcdctl member remove ${idText(memberId)}", "etcdctl member add"`,
-    });
+  const listed = cluster.members.find(({ id }) => id === memberId)!;
+  // The member that has responded may be lagging.
+  const local = isPublished(listed) ? listed : ((yield* findPublished(deps, memberId)) ?? listed);
+  const members = cluster.members.map((member) => (member === listed ? local : member));
+  if (isPublished(local) && lastResort({ members, ids: { memberId } }) === "recover") {
+    throw lostDataError(
+      memberId,
+      `member ${idText(memberId)} has run before and has no data, and the other members cannot ` +
+        "elect a leader without it",
+    );
   }
-  return { memberId, clusterId: cluster.clusterId, members: cluster.members };
+  return { memberId, clusterId: cluster.clusterId, members };
 }
 
-/** @throws Error if the other members know that this member has run before */
-export function* checkNotBootstrapped(deps: Pick<JoinDeps, "network" | "name" | "members">): Task {
-  const cluster = yield* attempt(fetchCluster(deps, BOOTSTRAP_TIMEOUT_MS, () => {}));
+type Peers = Pick<JoinDeps, "network" | "name" | "members">;
+
+/** @throws UnusableDataError if the other members know that this member has run before */
+export function* checkNotBootstrapped(deps: Peers): Task {
   const local = deps.members.find(({ name }) => name === deps.name);
-  if (cluster instanceof Error || local === undefined) return;
-  const known = cluster.members.find(({ id }) => id === local.id);
-  // A member publishes its client URLs at startup, so a member without them has never run.
-  if (known === undefined || known.clientUrls.length === 0) return;
-  throw new Error(`member ${idText(local.id)} has already been bootstrapped`);
+  if (local && (yield* findPublished(deps, local.id))) throw alreadyBootstrappedError(local.id);
+}
+
+/** Returns a record of `memberId` with client URLs, if any other member responds with one. */
+function* findPublished(
+  { network, name, members }: Peers,
+  memberId: bigint,
+): Task<MemberRecord | undefined> {
+  const others = members.filter((member) => member.name !== name);
+  const views = yield* all(
+    others.map(({ peerUrls }) =>
+      attempt(fetchPeerMembers({ network, urls: peerUrls }, BOOTSTRAP_TIMEOUT_MS)),
+    ),
+  );
+  return views
+    .flatMap((view) => (view instanceof Error ? [] : view.members))
+    .find((member) => member.id === memberId && isPublished(member));
 }
 
 /**
@@ -103,36 +109,17 @@ export function checkLearnerLimit(members: readonly MemberRecord[], maxLearners:
  * Fetches the cluster ID and the member list from the first other member that responds.
  * @throws Error with etcd's message
  */
-function* fetchCluster(
-  { network, name, members }: Pick<JoinDeps, "network" | "name" | "members">,
-  timeoutMs: number,
-  onFailure: (address: string, error: Error) => void,
-): Task<RemoteCluster> {
+function* fetchCluster({ network, log, name, members }: JoinDeps): Task<PeerMembers> {
   const others = members.filter((member) => member.name !== name);
-  const result = yield* attempt(
-    queryPeer({
-      network,
-      urls: others.flatMap(({ peerUrls }) => peerUrls).sort(),
-      request: { method: "GET", path: "/members", timeoutMs },
-      read: readCluster,
-      onFailure: (url, error) => onFailure(`${url}/members`, error),
-    }),
-  );
+  const urls = others.flatMap(({ peerUrls }) => peerUrls).sort();
+  const onFailure = (url: string, error: Error): void =>
+    log.warn("failed to get cluster response", { address: `${url}/members`, error });
+  const result = yield* attempt(fetchPeerMembers({ network, urls, onFailure }, MEMBERS_TIMEOUT_MS));
   if (result instanceof Error) {
     throw new Error("could not retrieve cluster information from the given URLs");
   }
   if (result.members.length > 0) return result;
   throw new Error("failed to get raft cluster member(s) from the given URLs");
-}
-
-/** @throws Error if the response is not usable */
-function readCluster({ headers, body }: PeerResponse): RemoteCluster {
-  const members = decodePeerMembers(body);
-  const clusterId = headers["x-etcd-cluster-id"] ?? "";
-  if (!/^[0-9a-f]{1,16}$/i.test(clusterId)) {
-    throw new Error(`invalid cluster ID in the response: "${clusterId}"`);
-  }
-  return { clusterId: BigInt(`0x${clusterId}`), members };
 }
 
 /**
@@ -187,7 +174,7 @@ function* matchMembers(
  */
 function* isCompatible(
   { network, log, options }: JoinDeps,
-  { members }: RemoteCluster,
+  { members }: PeerMembers,
   memberId: bigint,
 ): Task<boolean> {
   const timeoutMs = requestTimeoutMs(options);

@@ -9,14 +9,21 @@
 import { crc32c } from "../../base/crc32c.ts";
 import type { Logger } from "../../base/log.ts";
 import type { State } from "../../state/state.ts";
+import type { Backend } from "../../storage/backend.ts";
 import { Records } from "../../storage/local-record-table.ts";
 import type { LocalRecords } from "../../storage/local-records.ts";
-import { Bucket, uint64Bytes } from "../../storage/schema.ts";
+import { Bucket, MetaKey, readRevision, readUint64, uint64Bytes } from "../../storage/schema.ts";
 import type { WalContents, WalSnapshot } from "../../storage/wal/read-log.ts";
 import { type ChecksumSample, hasSameData } from "../integrity/checksum-history.ts";
 
 /** The version of `hashRestoredState`. A new one also needs a new `CHECKSUM_FORMAT`. */
 const HASH_FORMAT = 2;
+/**
+ * How many revisions ahead a watch may start after a restore with a bump. A client that is further
+ * ahead has seen another history, because an earlier restore had a larger bump.
+ * @fixed because the database stores it
+ */
+const BUMPED_WATCH_LEAD = 1_000_000;
 const { alarm, auth, authRoles, authUsers, lease } = Bucket;
 const RESTORED_BUCKETS = [alarm, auth, authRoles, authUsers, lease];
 
@@ -34,27 +41,54 @@ export function isJustRestored(
   return snapshot.index > 0 && isUntouched && state.appliedIndex === snapshot.index;
 }
 
-/**
- * Called at every startup at which `isJustRestored` is true. The first one deletes the records of
- * the data that the restore has replaced, and saves the checksum.
- */
-export function recordRestore(records: LocalRecords, state: State): void {
-  const restore = {
-    format: HASH_FORMAT,
-    index: state.appliedIndex,
-    revision: state.mvcc.currentRevision,
-    fingerprint: hashRestoredState(state),
-    hasJoined: false,
-  };
+/** Reports whether an earlier startup has recorded this restore, and not joined the cluster. */
+export function isRestoreRecorded(records: LocalRecords, state: State): boolean {
   const stored = records.read(Records.restored);
-  const isSameRestore =
-    stored?.hasJoined === false &&
-    stored.format === restore.format &&
-    stored.index === restore.index &&
-    hasSameData(stored, restore);
-  if (isSameRestore) return;
-  records.reset("log");
+  const restored = checksumOf(state);
+  const isPending = stored?.hasJoined === false && stored.format === HASH_FORMAT;
+  return isPending && stored.index === restored.index && hasSameData(stored, restored);
+}
+
+/** Called at the first startup after a restore. */
+export function recordRestore(records: LocalRecords, state: State, backend: Backend): void {
+  const watchLead = wasBumped(backend, state.mvcc.currentRevision) ? BUMPED_WATCH_LEAD : 1;
+  const restore = { format: HASH_FORMAT, ...checksumOf(state), hasJoined: false, watchLead };
   records.write(Records.restored, restore);
+}
+
+/**
+ * Copies the limit for watches into the database, so that members that join later have it too.
+ * Every startup does so until an entry has been applied, because a crash can lose the first write.
+ */
+export function storeWatchLead(records: LocalRecords, backend: Backend): void {
+  const { index, watchLead } = records.read(Records.restored) ?? {};
+  if (index === backend.appliedIndex && watchLead !== undefined)
+    backend.put(Bucket.meta, MetaKey.watchLead, uint64Bytes(watchLead));
+}
+
+/** Returns by how many revisions the start of a watch may exceed the current revision. */
+export function readWatchLead(backend: Pick<Backend, "get">): number {
+  const bytes = backend.get(Bucket.meta, MetaKey.watchLead);
+  return bytes === undefined ? Infinity : readUint64(bytes);
+}
+
+/**
+ * A bump, Quorate's or etcd's, adds an empty record and schedules a compaction at its revision. If
+ * that compaction has finished, a member has run since, and the bump was an earlier restore's.
+ */
+function wasBumped(backend: Backend, revision: number): boolean {
+  let isEmpty = false;
+  backend.scanRecords(revision, /* fromSub */ 0, (_main, _sub, _tombstone, _bytes, start, end) => {
+    isEmpty = start === end;
+    return false;
+  });
+  const finished = backend.get(Bucket.meta, MetaKey.finishedCompactRev);
+  return isEmpty && (finished === undefined || readRevision(finished).main < revision);
+}
+
+function checksumOf(state: State): ChecksumSample {
+  const { appliedIndex: index, mvcc } = state;
+  return { index, revision: mvcc.currentRevision, fingerprint: hashRestoredState(state) };
 }
 
 /** Called when a restored member has applied an entry of its own. */

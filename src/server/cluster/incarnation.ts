@@ -42,9 +42,12 @@
 // admits. A member of an old incarnation has already published, so it never acquires a new token.
 // etcd members have no tokens.
 //
-// Only members that were restored or started with --force-new-cluster have this guard. The guard
-// has one blind spot: if this member never started in the old incarnation, it cannot recognize an
-// old member until it has published its own client URLs.
+// A member that joins later cannot tell whether its cluster was restored. It treats the members
+// that have not started yet as unverified, and admits each that lists it, which no old member can.
+// It admits all other peers, as etcd does.
+//
+// The guard has one blind spot: if this member never started in the old incarnation, it cannot
+// recognize an old member until it has published its own client URLs.
 
 import { KeyedMap, KeyedSet } from "../../base/keyed-map.ts";
 import type { Logger } from "../../base/log.ts";
@@ -59,11 +62,11 @@ import type {
 } from "../../io/io.ts";
 import { PeerError } from "../../io/peer-error.ts";
 import { all, attempt, Condition, sleep, type Task, TaskScope } from "../../io/task.ts";
-import { idText, type MemberRecord, type Members } from "../../state/members.ts";
+import { idText, isPublished, type MemberRecord, type Members } from "../../state/members.ts";
 import { Records } from "../../storage/local-record-table.ts";
 import type { LocalRecords } from "../../storage/local-records.ts";
 import { type Message, MessageType } from "../../wire/generated/messages/raft.ts";
-import { decodePeerMembers, queryPeer } from "../peer-http.ts";
+import { fetchPeerMembers } from "../peer-http.ts";
 import { RejectingSink } from "../snapshots/receiver.ts";
 
 /** Short, because restored members cannot elect a leader until they have admitted each other. */
@@ -98,6 +101,7 @@ interface Admissions {
   readonly tokens: Set<string>;
   /** Unknown peers that are admitted only if they are added, or if a peer vouches for them. */
   readonly refuted: Set<bigint>;
+  readonly isJoiner: boolean;
 }
 
 /** A peer's response to GET /members. */
@@ -115,8 +119,8 @@ interface GuardDeps {
   readonly members: Members;
   readonly memberId: bigint;
   readonly clusterId: bigint;
-  /** The applied index at startup. */
-  readonly appliedIndex: number;
+  /** The members of the cluster that this startup joins, if it does. */
+  readonly joinedMembers: readonly MemberRecord[];
   /** True if the log has not grown since the restore. */
   readonly isJustRestored: boolean;
 }
@@ -140,10 +144,7 @@ export function isForcedIncarnation(records: LocalRecords): boolean {
   return (records.read(Records.incarnation)?.removalIndex ?? 0) > 0;
 }
 
-/**
- * Returns the network that a member should use: `deps.network` itself, unless the member was
- * restored from a backup or has been started with --force-new-cluster.
- */
+/** Returns the network that a member should use, which is `deps.network` if it needs no guard. */
 export function guardIncarnation(deps: GuardDeps): Network {
   const { records, members, memberId, isJustRestored } = deps;
   if (isJustRestored && records.read(Records.incarnation) === undefined) {
@@ -157,7 +158,17 @@ export function guardIncarnation(deps: GuardDeps): Network {
       tokens: [token],
     });
   }
-  const admissions = load(deps);
+  const unstarted = deps.joinedMembers.filter((one) => one.id !== memberId && !isPublished(one));
+  if (unstarted.length > 0) {
+    records.write(Records.incarnation, {
+      unverified: unstarted.map(({ id }) => id),
+      excluded: [],
+      removalIndex: 0,
+      tokens: [],
+      isJoiner: true,
+    });
+  }
+  const admissions = load(records);
   return admissions === undefined ? deps.network : new IncarnationGuard(deps, admissions);
 }
 
@@ -290,6 +301,10 @@ export class IncarnationGuard implements Network {
   #checkSender(id: bigint): boolean {
     if (this.#admitted.has(id)) return true;
     if (!this.#peers.has(id) && !this.#deps.members.isRemoved(id)) {
+      if (this.#admissions.isJoiner && !this.#admissions.unverified.has(id)) {
+        this.#admit(id);
+        return true;
+      }
       if (this.#unknownSenders.size < MAX_REFUTED) this.#unknownSenders.add(id);
       this.#hasWork.notify();
     }
@@ -387,6 +402,7 @@ export class IncarnationGuard implements Network {
       selfInView !== undefined && !isPublished(selfInView) && !hasPublished;
     const isAdmissible =
       hasEmptyLog ||
+      (this.#admissions.isJoiner && selfInView !== undefined) ||
       (peerInView !== undefined &&
         (!isPublished(peerInView) || wasRestoredAfterPeer || this.sharesToken(view.tokens)));
     if (!isAdmissible) return id;
@@ -413,18 +429,12 @@ export class IncarnationGuard implements Network {
   }
 
   /** @throws Error if the peer is unreachable or in another cluster */
-  #fetchView(id: bigint): Task<PeerView> {
-    const read = ({ headers, body }: PeerResponse): PeerView => {
-      const isOurs = headers["x-etcd-cluster-id"] === idText(this.#deps.clusterId);
-      if (!isOurs) throw new Error("cluster ID mismatch");
-      const tokens = (headers[TOKENS_HEADER] ?? "").split(",");
-      return {
-        members: decodePeerMembers(body),
-        tokens: tokens.filter((token) => TOKEN_PATTERN.test(token)),
-      };
-    };
-    const request = { method: "GET", path: "/members", timeoutMs: PROBE_TIMEOUT_MS } as const;
-    return queryPeer({ network: this.#network, urls: this.#peers.get(id) ?? [], request, read });
+  *#fetchView(id: bigint): Task<PeerView> {
+    const query = { network: this.#network, urls: this.#peers.get(id) ?? [] };
+    const { clusterId, members, headers } = yield* fetchPeerMembers(query, PROBE_TIMEOUT_MS);
+    if (clusterId !== this.#deps.clusterId) throw new Error("cluster ID mismatch");
+    const tokens = (headers[TOKENS_HEADER] ?? "").split(",");
+    return { members, tokens: tokens.filter((token) => TOKEN_PATTERN.test(token)) };
   }
 
   #warnOfRejected(ids: readonly bigint[]): void {
@@ -440,10 +450,6 @@ export class IncarnationGuard implements Network {
   }
 }
 
-function isPublished(member: MemberRecord | undefined): boolean {
-  return member !== undefined && member.clientUrls.length > 0;
-}
-
 function save(records: LocalRecords, admissions: Admissions): void {
   records.write(Records.incarnation, {
     unverified: [...admissions.unverified],
@@ -451,24 +457,21 @@ function save(records: LocalRecords, admissions: Admissions): void {
     removalIndex: admissions.removalIndex,
     tokens: [...admissions.tokens],
     refuted: [...admissions.refuted],
+    isJoiner: admissions.isJoiner,
   });
 }
 
-function load({ records, members, appliedIndex }: GuardDeps): Admissions | undefined {
+function load(records: LocalRecords): Admissions | undefined {
   const stored = records.read(Records.incarnation);
   if (stored === undefined) return undefined;
-  const { unverified, excluded, removalIndex, tokens, refuted = [] } = stored;
-  // If an excluded member is still in the membership after the index that removed it, an operator
-  // has undone --force-new-cluster by putting back data files with the same IDs. The record then no
-  // longer applies.
-  const isUndone =
-    appliedIndex >= removalIndex && excluded.some((id) => members.find(id) !== undefined);
-  if (isUndone) return undefined;
+  const { unverified, excluded, removalIndex, tokens, refuted = [], isJoiner = false } = stored;
+  if (isJoiner && unverified.length === 0) return undefined;
   return {
     unverified: new KeyedSet(unverified),
     excluded: new KeyedSet(excluded),
     removalIndex,
     tokens: new KeyedSet(tokens),
     refuted: new KeyedSet(refuted),
+    isJoiner,
   };
 }

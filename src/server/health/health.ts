@@ -106,7 +106,6 @@ export interface HealthSources {
   readonly events: Pick<EventLog, "timesOf" | "list" | "exitReason">;
   readonly lockouts: Pick<Lockouts, "list">;
   readonly backups: { health(): BackupHealth } | undefined;
-  readonly archiver?: unknown;
   readonly peerStatus: Pick<PeerStatus, "poll" | "lastContact">;
   readonly processStats: (() => ProcessStats) | undefined;
   /** Undefined without --auto-join. */

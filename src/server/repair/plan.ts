@@ -98,7 +98,7 @@ export function isForeign({ ids, wal, members }: Inspection, { membership }: Com
 export function lastResort({
   members,
   ids,
-}: Pick<Inspection, "members" | "ids">): "replace" | "recover" {
+}: Pick<StoppedMember, "members" | "ids">): "replace" | "recover" {
   const voters = members.filter(({ isLearner }) => !isLearner);
   // The others can replace a voter only if they are a quorum without it.
   const isVoter = ids === undefined || voters.some(({ id }) => id === ids.memberId);

@@ -14,7 +14,6 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { generateIdentity, identityToRecipient } from "age-encryption";
 import { PRODUCT_VERSION } from "../../../src/base/etcd-version.ts";
-import { silentLogger } from "../../../src/base/log.ts";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { NodeDisk } from "../../../src/io/node-disk.ts";
 import { localRecordsOf } from "../../../src/storage/data-dir.ts";
@@ -175,7 +174,7 @@ function recordSamples(): void {
   const dataDir = join(fixture, "samples");
   mkdirSync(join(dataDir, "member"), { recursive: true });
   const records = localRecordsOf(new NodeDisk(), { dataDir, walDir: undefined });
-  records.attach({ ...SAMPLE_LOG, durableIndex: () => SAMPLE_LOG.lastIndex }, silentLogger);
+  records.attach({ ...SAMPLE_LOG, durableIndex: () => SAMPLE_LOG.lastIndex });
   for (const [name, value] of Object.entries(SAMPLE_RECORDS)) {
     records.write(Records[name as keyof typeof Records] as LocalRecord<unknown>, value);
   }

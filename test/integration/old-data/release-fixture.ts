@@ -86,6 +86,7 @@ export const SAMPLE_RECORDS: {
   restored: { format: 2, index: 3, revision: 4, fingerprint: 5, hasJoined: true },
   incarnation: { unverified: [ID], excluded: [2n], removalIndex: 6, tokens: ["ab".repeat(16)] },
   provenance: { copies: [[ID, 7]], disputes: [[2n, 8]], isLost: false },
+  abstention: "wiped",
   lostEntries: 12,
   timeline: "5f0c2a91be47",
   timelineClaim: {

@@ -192,8 +192,7 @@ for (const name of fixtureNames) {
     const fixture = new Fixture(name, t);
     const records = fixture.recordsOf("samples");
     const stored = assertRecordsAreValid(fixture, "samples");
-    // This deletes the records if it misreads their stamps.
-    records.attach({ ...SAMPLE_LOG, durableIndex: () => SAMPLE_LOG.lastIndex }, silentLogger);
+    assert.ok(!stored.some((record) => records.isForeign(record, SAMPLE_LOG)), "misread stamp");
     for (const [recordName, value] of Object.entries(SAMPLE_RECORDS)) {
       const record: LocalRecord<unknown> = Records[recordName as keyof typeof Records];
       if (stored.includes(record)) assert.deepEqual(records.read(record), value);

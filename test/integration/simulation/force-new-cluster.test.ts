@@ -60,6 +60,15 @@ test("an uncommitted removal of the remaining member is dropped", async () => {
   await assertContinuesAlone(cluster, node);
 });
 
+test("a member that has been removed cannot force a new cluster", async () => {
+  const cluster = TestCluster.started({ size: 2, options: { strictReconfigCheck: false } });
+  cluster.elect(2);
+  const removed = cluster.member(2);
+  removed.membership.remove(removed.id, () => {});
+  assert.ok(cluster.until(() => cluster.removed.has(removed)));
+  await assert.rejects(runForceNewCluster(cluster, 2), /has been permanently removed/);
+});
+
 test("a WAL that is older than its database is rejected and left unchanged", async () => {
   const cluster = new TestCluster({ size: 1 });
   const { disk } = cluster.world.machine(1n);

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { silentLogger } from "../../../src/base/log.ts";
-import { backupOf, restoreMember } from "../../simulation/restoring.ts";
+import { addStandby, backupOf, restoreMember } from "../../simulation/restoring.ts";
 import { urlOf } from "../../simulation/sim-network.ts";
 import { TestCluster } from "../../simulation/test-cluster.ts";
 
@@ -226,4 +226,19 @@ test("an old member outside the restored membership stays rejected during a late
   for (const node of [2, 3]) cluster.start(node);
   assert.ok(cluster.awaitReady());
   assert.equal(cluster.read(cluster.member(1), "k"), "new");
+});
+
+test("a member that is added after a restore rejects an old member too", () => {
+  const cluster = previousIncarnation(1, /* isRestored */ false);
+  restore(cluster, [1, 2]);
+  for (const node of [1, 2]) cluster.start(node, { strictReconfigCheck: false });
+  put(cluster, "new");
+  addStandby(cluster, 4);
+  const [old, added] = [cluster.start(3), cluster.member(4)];
+  cluster.world.runFor(12_000);
+  const network = cluster.world.network.networkOf(4n)!;
+  assert.equal(network.activeSinceMs(old.id), undefined);
+  assert.notEqual(network.activeSinceMs(cluster.member(1).id), undefined);
+  const contact = added.peerStatus.lastContact(old.id);
+  assert.equal(contact?.report, undefined);
 });

@@ -233,7 +233,7 @@ test("the plan says that the member's data is disputed", async () => {
   const disputes = [[cluster.member(2).id, 1]] as const;
   for (const at of [1, 2]) cluster.kill(at);
   const records = localRecordsOf(cluster.diskOf(1), cluster.optionsOf(1));
-  records.attach({ clusterId, memberId, lastIndex: 99, durableIndex: () => 1 }, silentLogger);
+  records.attach({ clusterId, memberId, lastIndex: 99, durableIndex: () => 1 });
   records.write(Records.provenance, { copies: [[memberId, 1]], disputes, isLost: false });
   assert.match((await runRecover(cluster, 1)).warnings.join(), /differed from m2's.*is a copy/);
 });

@@ -127,7 +127,7 @@ export const automationMutants: readonly Mutant[] = [
     name: "starts on a cloned disk",
     violates: /^a data directory belongs to one host/,
     overrides: onlyFault("clone"),
-    inject: () => replace(Ownership.prototype, "claim", () => () => {}),
+    inject: () => replace(Ownership.prototype, "confirmedBy", () => () => "unchanged"),
   },
   {
     name: "stays down after a late mount",
