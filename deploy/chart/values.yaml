@@ -11,6 +11,12 @@ fullnameOverride: ""
 # the surplus members with `etcdctl member remove`.
 replicas: 3
 
+# With OnDelete, an upgrade restarts no pod, and a pod gets the new settings when you delete it.
+updateStrategy:
+  type: RollingUpdate
+# How long a deleted pod keeps running while the other members have no quorum without it.
+stopWaitSeconds: 600
+
 image:
   # The repository to which you have copied the image, such as registry.example/etcd.
   repository: ""
@@ -100,8 +106,8 @@ topologySpreadConstraints: []
 podDisruptionBudget:
   enabled: true
 
-# Limits incoming connections. Only members can reach the peer port, which without TLS applies even
-# if this is disabled.
+# Limits incoming connections. Only members and the init Job can reach the peer port, which without
+# TLS applies even if this is disabled.
 networkPolicy:
   enabled: false
   # The NetworkPolicy peers that can reach the client port. Default: all pods in this namespace.
@@ -112,7 +118,7 @@ networkPolicy:
 # Additional server flags, such as --quota-backend-bytes=4294967296, and environment variables.
 extraArgs: []
 extraEnv: []
-# Additional volumes of the members and the restore Job, for example with the CA of an S3 server.
+# Additional volumes of the members and the Jobs, for example with the CA of an S3 server.
 extraVolumes: []
 extraVolumeMounts: []
 

@@ -15,6 +15,7 @@ import { connect, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { pipeline } from "node:stream";
+import { setTimeout as sleep } from "node:timers/promises";
 import { parse, parseAllDocuments, stringify } from "yaml";
 import { PRODUCT_VERSION } from "../../src/base/etcd-version.ts";
 import { clockRevision } from "../../src/storage/backup/revision-bump.ts";
@@ -43,12 +44,14 @@ const CRDS = {
 /** Lets five members fit on one node with two cores. */
 const SMALL_NODE = { antiAffinity: "preferred", resources: { requests: { cpu: "10m" } } };
 const ETCDCTL = "kubectl exec etcd-0 -- etcdctl";
+const INSTALL_SMALL = "helm install etcd deploy/chart --values values.yaml --wait";
 const S3_PORT = 9000;
 
 /** Independent sequences of steps. Each starts in an empty namespace with the scenario's name. */
 const SCENARIOS: Record<string, readonly ((node: KubernetesNode) => Promise<void>)[]> = {
   kubeadm: [migrateControlPlane],
   "quick-start": [quickStart, restartFrozenMember, renewGeneratedCertificates, applyWithoutLookup],
+  lifecycle: [installSmall, restartWhileOneIsDown, reinstallOverVolumes, loseAllVolumes],
   "dependency-plaintext": [dependencyWithoutTls],
   "dependency-password": [dependencyWithPassword],
   bitnami: [moveFromBitnami],
@@ -240,6 +243,54 @@ async function renewGeneratedCertificates(): Promise<void> {
   await node.run("kubectl exec demo-quorate-0 -- etcdctl endpoint health --cluster");
 }
 
+async function installSmall(): Promise<void> {
+  const image = { repository: "registry.example/etcd" };
+  writeFile("values.yaml", stringify({ ...SMALL_NODE, fullnameOverride: "etcd", image }));
+  await node.run(INSTALL_SMALL);
+  await checkCluster(3);
+}
+
+/** `kubectl rollout restart` bypasses Helm, so only the preStop hook protects the quorum. */
+async function restartWhileOneIsDown(): Promise<void> {
+  await node.run(`kubectl set image pod/etcd-0 etcd=registry.example/missing
+    kubectl wait pod/etcd-0 --for condition=Ready=false --timeout 2m
+    kubectl rollout restart statefulset etcd`);
+  await node.until("kubectl get pod etcd-2 | grep -c Terminating");
+  // Only time can show that the hook outlasts its isolation timeout.
+  await sleep(15_000);
+  await node.run(`kubectl get pod etcd-2 | grep -c Terminating
+    kubectl exec etcd-1 -- etcdctl put quorum kept
+    kubectl delete pod etcd-0
+    kubectl rollout status statefulset etcd --timeout 3m`);
+  await checkCluster(3);
+}
+
+async function reinstallOverVolumes(): Promise<void> {
+  // The hooks must give up long before stopWaitSeconds.
+  await node.run(`helm uninstall etcd
+    kubectl wait pod --all --for delete --timeout 2m
+    ${INSTALL_SMALL}`);
+  assert.deepEqual(await node.list("jobs"), []);
+  await checkCluster(3);
+}
+
+/** A rollback to the first revision creates the init Job again, which must send nothing. */
+async function loseAllVolumes(): Promise<void> {
+  await node.run(`helm uninstall etcd; kubectl delete pvc --all
+    ${INSTALL_SMALL}
+    helm upgrade etcd deploy/chart --reuse-values
+    kubectl delete pvc --all --wait=false; kubectl delete pod --all --now`);
+  for (const pod of ["etcd-0", "etcd-1", "etcd-2"]) {
+    await node.until(`kubectl logs ${pod} | grep -c 'etcd init'`);
+  }
+  await node.run(`helm rollback etcd 1
+    kubectl wait job/etcd-init --for condition=Complete --timeout 2m`);
+  // This fails if a cluster exists.
+  await runGuide("Create the cluster by hand");
+  writtenKeys.length = 0;
+  await checkCluster(3);
+}
+
 /** Starts the S3 server, makes it reachable from pods, and writes the guide's s3.env. */
 async function startS3(): Promise<void> {
   const { location, env } = await startS3Server(directory);
@@ -382,7 +433,7 @@ async function scaleDown(): Promise<void> {
 
 async function recoverFromQuorumLoss(): Promise<void> {
   await node.run(`kubectl delete pvc data-etcd-1 data-etcd-2 --wait=false
-    kubectl delete pod etcd-1 etcd-2`);
+    kubectl delete pod etcd-1 etcd-2 --now`);
   for (const pod of ["etcd-1", "etcd-2"]) {
     await node.until(`kubectl logs ${pod} | grep -c 'the cluster has no quorum'`);
   }
@@ -497,7 +548,9 @@ async function compose(): Promise<void> {
   const config = await node.run(`${preparation} docker-compose config --format json`);
   const services = Object.entries<ComposeService>(JSON.parse(config).services);
   await node.apply(services.flatMap(([name, service]) => translateService(name, service)));
-  await node.run("kubectl wait pod --all --for condition=Ready --timeout 3m");
+  await node.until("kubectl exec etcd1 -- etcd --version");
+  await node.run(`kubectl exec etcd1 -- etcd init
+    kubectl wait pod --all --for condition=Ready --timeout 3m`);
   await node.until("kubectl exec etcd1 -- etcdctl status --cluster");
   assert.equal(await node.run("kubectl exec etcd1 -- etcdctl member list | wc -l"), "3\n");
 }
@@ -514,7 +567,9 @@ for (const name of selected) {
     kubectl config set-context --current --namespace ${name}`);
   await node.until("kubectl get serviceaccount default");
   for (const step of SCENARIOS[name]!) await runStep(step);
-  // Free the node's CPU for the next scenario.
-  await node.run(`kubectl delete statefulsets --all --namespace ${name}`);
+  // Free the node's CPU for the next scenario. Without their DNS names, the members do not wait for
+  // each other.
+  await node.run(`kubectl delete statefulsets,services --all --namespace ${name}`);
+  writtenKeys.length = 0;
 }
 process.exit(0);

@@ -13,15 +13,19 @@ Kubernetes appends 11 to it in a pod label.
 {{- .Values.fullnameOverride | default $default | trunc 52 | trimSuffix "-" }}
 {{- end }}
 
-{{- define "quorate.selectorLabels" -}}
+{{/* Selects the members and the pods of the Jobs. */}}
+{{- define "quorate.releaseLabels" -}}
 app.kubernetes.io/name: {{ include "quorate.name" . | quote }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "quorate.selectorLabels" -}}
+{{ include "quorate.releaseLabels" . }}
 app.kubernetes.io/component: member
 {{- end }}
 
 {{- define "quorate.labels" -}}
-app.kubernetes.io/name: {{ include "quorate.name" . | quote }}
-app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{ include "quorate.releaseLabels" . }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | trunc 63 | trimSuffix "-" }}
@@ -81,7 +85,7 @@ resources:
     storage: {{ .Values.storage.size }}
 {{- end }}
 
-{{/* The pod settings that the members and the restore Job share. */}}
+{{/* The pod settings that the members and the Jobs share. */}}
 {{- define "quorate.podSpec" -}}
 automountServiceAccountToken: false
 # A Service named "etcd" would otherwise set ETCD_* variables, which the server reads as flags.
@@ -95,22 +99,70 @@ securityContext:
 {{- end }}
 {{- end }}
 
-{{/* The container settings that the members and the restore Job share. */}}
+{{/* The container settings that the members and the Jobs share. */}}
 {{- define "quorate.container" -}}
 image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
-resources:
-  {{- toYaml .Values.resources | nindent 2 }}
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities:
     drop: [ALL]
 terminationMessagePolicy: FallbackToLogsOnError
+{{- end }}
+
+{{/* The settings of a container that works with the data: a member, or the restore Job. */}}
+{{- define "quorate.dataContainer" -}}
+{{ include "quorate.container" . }}
+resources:
+  {{- toYaml .Values.resources | nindent 2 }}
 {{- with .Values.backup.credentialsSecret }}
 envFrom:
   - secretRef:
       name: {{ . | quote }}
+{{- end }}
+{{- end }}
+
+{{/* The flags with which the members and the init Job reach the members. */}}
+{{- define "quorate.peerFlags" -}}
+{{- $fullname := include "quorate.fullname" . }}
+{{- $domain := include "quorate.domain" . }}
+{{- $members := list }}
+{{- range until (int .Values.replicas) }}
+{{- $name := printf "%s-%d" $fullname . }}
+{{- $members = append $members (printf "%s=%s://%s.%s:2380" $name (include "quorate.scheme" $) $name $domain) }}
+{{- end -}}
+# All replicas are listed, so that a new cluster forms only if every volume is empty.
+- --initial-cluster={{ join "," $members }}
+{{- if .Values.tls.enabled }}
+- --peer-cert-file=/etc/etcd/member/tls.crt
+- --peer-key-file=/etc/etcd/member/tls.key
+- --peer-trusted-ca-file=/etc/etcd/member/ca.crt
+- --peer-client-cert-auth
+# The same CA signs client certificates, which must not give access to the peer port.
+# Only the wildcard certificate that all members share is valid for this name.
+- --peer-cert-allowed-hostname={{ $fullname }}-0.{{ $domain }}
+{{- else }}
+- --auto-join-secret-file=/etc/etcd/join/secret
+{{- end }}
+{{- end }}
+
+{{/* The volume with the credentials that those flags name, and its mount. */}}
+{{- define "quorate.peerVolume" -}}
+{{- if .Values.tls.enabled -}}
+- name: member-tls
+  secret: { secretName: {{ include "quorate.memberSecret" . | quote }}, defaultMode: 288 } # 0440
+{{- else -}}
+- name: join-secret
+  secret: { secretName: {{ include "quorate.joinSecret" . | quote }}, defaultMode: 288 } # 0440
+{{- end }}
+{{- end }}
+
+{{- define "quorate.peerVolumeMount" -}}
+{{- if .Values.tls.enabled -}}
+- { name: member-tls, mountPath: /etc/etcd/member, readOnly: true }
+{{- else -}}
+- { name: join-secret, mountPath: /etc/etcd/join, readOnly: true }
 {{- end }}
 {{- end }}
 

@@ -58,7 +58,7 @@ spec:
       {{- end }}
       containers:
         - name: restore
-          {{- include "quorate.container" . | nindent 10 }}
+          {{- include "quorate.dataContainer" . | nindent 10 }}
           command:
             - etcdutl
             - backup

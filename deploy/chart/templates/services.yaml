@@ -12,7 +12,7 @@ spec:
   ports:
     - { name: client, port: 2379, targetPort: client }
 ---
-# Gives each member a stable DNS name.
+# Gives each member a stable DNS name, and the init Job a name in the same domain.
 apiVersion: v1
 kind: Service
 metadata:
@@ -26,7 +26,7 @@ spec:
   # Members must resolve each other's names before they can become ready.
   publishNotReadyAddresses: true
   selector:
-    {{- include "quorate.selectorLabels" . | nindent 4 }}
+    {{- include "quorate.releaseLabels" . | nindent 4 }}
   ports:
     - { name: client, port: 2379, targetPort: client }
     - { name: peer, port: 2380, targetPort: peer }

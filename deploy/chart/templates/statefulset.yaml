@@ -2,11 +2,8 @@
 {{- $scheme := include "quorate.scheme" . }}
 {{- $domain := include "quorate.domain" . }}
 {{- $hasClientCertAuth := and .Values.tls.enabled .Values.tls.clientCertAuth }}
-{{- $members := list }}
-{{- range until (int .Values.replicas) }}
-{{- $name := printf "%s-%d" $fullname . }}
-{{- $members = append $members (printf "%s=%s://%s.%s:2380" $name $scheme $name $domain) }}
-{{- end -}}
+{{- /* `helm upgrade --reuse-values` does not add the defaults of values that are new in a chart. */}}
+{{- $stopWaitSeconds := dig "stopWaitSeconds" 600 .Values.AsMap | int -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -19,8 +16,13 @@ spec:
   serviceName: {{ $fullname }}-headless
   # No member becomes ready until a quorum is running, so the pods must start together.
   podManagementPolicy: Parallel
-  # During a rolling update, give clients time to reconnect before the next member stops.
-  minReadySeconds: 5
+  {{- if eq (dig "updateStrategy" "type" "" .Values.AsMap) "OnDelete" }}
+  updateStrategy: { type: OnDelete }
+  {{- else }}
+  # With a partition, a pod that is deleted during a rollout gets the new settings. It is set here,
+  # because Helm could not remove the default when it switches to OnDelete.
+  updateStrategy: { type: RollingUpdate, rollingUpdate: { partition: 0 } }
+  {{- end }}
   selector:
     matchLabels:
       {{- include "quorate.selectorLabels" . | nindent 6 }}
@@ -34,6 +36,8 @@ spec:
       {{- end }}
     spec:
       {{- include "quorate.podSpec" . | nindent 6 }}
+      # The preStop hook counts against this period.
+      terminationGracePeriodSeconds: {{ add $stopWaitSeconds 60 }}
       {{- $selector := dict "matchLabels" (include "quorate.selectorLabels" . | fromYaml) }}
       {{- $sameNode := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector }}
       {{- $sameZone := dict "topologyKey" "topology.kubernetes.io/zone" "labelSelector" $selector }}
@@ -62,37 +66,26 @@ spec:
       {{- end }}
       containers:
         - name: etcd
-          {{- include "quorate.container" . | nindent 10 }}
+          {{- include "quorate.dataContainer" . | nindent 10 }}
           command:
             - etcd
             - --name=$(POD_NAME)
             # A subdirectory, because the root of a volume is not private to the member.
             - --data-dir=/var/lib/etcd/data
             - --auto-join
-            # All replicas are listed, so that a new cluster forms only if every volume is empty.
-            - --initial-cluster={{ join "," $members }}
-            - --initial-cluster-state=$(CLUSTER_STATE)
+            {{- include "quorate.peerFlags" . | nindent 12 }}
             - --listen-peer-urls={{ $scheme }}://0.0.0.0:2380
             - --initial-advertise-peer-urls={{ $scheme }}://$(POD_NAME).{{ $domain }}:2380
             - --listen-client-urls={{ $scheme }}://0.0.0.0:2379
             - --advertise-client-urls={{ $scheme }}://$(POD_NAME).{{ $domain }}:2379
             - --listen-metrics-urls=http://0.0.0.0:2381
             {{- if .Values.tls.enabled }}
-            - --peer-cert-file=/etc/etcd/member/tls.crt
-            - --peer-key-file=/etc/etcd/member/tls.key
-            - --peer-trusted-ca-file=/etc/etcd/member/ca.crt
-            - --peer-client-cert-auth
-            # The same CA signs client certificates, which must not give access to the peer port.
-            # Only the wildcard certificate that all members share is valid for this name.
-            - --peer-cert-allowed-hostname={{ $fullname }}-0.{{ $domain }}
             - --cert-file=/etc/etcd/member/tls.crt
             - --key-file=/etc/etcd/member/tls.key
             {{- if .Values.tls.clientCertAuth }}
             - --trusted-ca-file=/etc/etcd/member/ca.crt
             - --client-cert-auth
             {{- end }}
-            {{- else }}
-            - --auto-join-secret-file=/etc/etcd/join/secret
             {{- end }}
             {{- if .Values.auth.rootPasswordSecret }}
             - --root-password-file=/etc/etcd/auth/root-password
@@ -112,9 +105,7 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
-            - name: CLUSTER_STATE
-              valueFrom: { configMapKeyRef: { name: {{ $fullname }}-state, key: state } }
-            # For `kubectl exec POD -- etcdctl`.
+            # For the preStop hook, and for `kubectl exec POD -- etcdctl`.
             - { name: ETCDCTL_ENDPOINTS, value: "{{ $scheme }}://$(POD_NAME).{{ $domain }}:2379" }
             {{- if .Values.tls.enabled }}
             - { name: ETCDCTL_CACERT, value: /etc/etcd/member/ca.crt }
@@ -137,6 +128,15 @@ spec:
             - { name: client, containerPort: 2379 }
             - { name: peer, containerPort: 2380 }
             - { name: metrics, containerPort: 2381 }
+          {{- if ge (int .Values.replicas) 3 }}
+          # Kubernetes restarts a pod even while another is down, and no PodDisruptionBudget applies to
+          # that. The hook keeps the member running until the others form a quorum without it. It gives
+          # up if it finds no quorum to protect, as when an uninstall has deleted the members' DNS names.
+          lifecycle:
+            preStop:
+              exec:
+                command: [etcdctl, member, ok-to-stop, --self, --wait={{ $stopWaitSeconds }}s, --isolation-timeout=10s]
+          {{- end }}
           # /livez also succeeds while the member loads its data, waits to join or has no quorum,
           # because a restart would not help in those states.
           startupProbe:
@@ -156,11 +156,7 @@ spec:
             failureThreshold: 3
           volumeMounts:
             - { name: data, mountPath: /var/lib/etcd }
-            {{- if .Values.tls.enabled }}
-            - { name: member-tls, mountPath: /etc/etcd/member, readOnly: true }
-            {{- else }}
-            - { name: join-secret, mountPath: /etc/etcd/join, readOnly: true }
-            {{- end }}
+            {{- include "quorate.peerVolumeMount" . | nindent 12 }}
             {{- if $hasClientCertAuth }}
             - { name: root-tls, mountPath: /etc/etcd/root, readOnly: true }
             {{- end }}
@@ -174,13 +170,7 @@ spec:
             {{- toYaml . | nindent 12 }}
             {{- end }}
       volumes:
-        {{- if .Values.tls.enabled }}
-        - name: member-tls
-          secret: { secretName: {{ include "quorate.memberSecret" . | quote }}, defaultMode: 288 } # 0440
-        {{- else }}
-        - name: join-secret
-          secret: { secretName: {{ include "quorate.joinSecret" . | quote }}, defaultMode: 288 } # 0440
-        {{- end }}
+        {{- include "quorate.peerVolume" . | nindent 8 }}
         {{- if $hasClientCertAuth }}
         - name: root-tls
           secret: { secretName: {{ include "quorate.rootSecret" . | quote }}, defaultMode: 288 }

@@ -4,12 +4,45 @@
 {{- fail "set both tls.memberSecret and tls.rootSecret, or neither" }}
 {{- end }}
 
+{{- $fullname := include "quorate.fullname" . }}
+{{- $statefulSet := lookup "apps/v1" "StatefulSet" .Release.Namespace $fullname }}
+
 {{- /* The scheme is part of the peer URLs, and a member does not start under other URLs than its own. */}}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "quorate.fullname" .) }}
+{{- with $statefulSet }}
 {{- $command := (first .spec.template.spec.containers).command | default list }}
 {{- $otherScheme := ternary "http" "https" $.Values.tls.enabled }}
 {{- if has (printf "--listen-peer-urls=%s://0.0.0.0:2380" $otherScheme) $command }}
 {{- fail "tls.enabled cannot be changed after installation; restore a backup into a new release instead" }}
+{{- end }}
+{{- end }}
+
+{{- /*
+Kubernetes replaces the pods from the highest number down, and waits only for those that it has
+replaced. So it would delete a ready pod above an unready one. Unready pods at the top are replaced
+first, which lets an upgrade correct a failed one. Pods that a scale-down deletes may be unready.
+*/}}
+{{- if and $statefulSet (ne (dig "updateStrategy" "type" "" .Values.AsMap) "OnDelete") }}
+{{- $unready := "" }}
+{{- range $number := until (int $statefulSet.spec.replicas) }}
+{{- $name := printf "%s-%d" $fullname $number }}
+{{- $pod := lookup "v1" "Pod" $.Release.Namespace $name }}
+{{- $isReady := false }}
+{{- range dig "status" "conditions" list $pod }}
+{{- if and (eq .type "Ready") (eq .status "True") (not $pod.metadata.deletionTimestamp) }}
+{{- $isReady = true }}
+{{- end }}
+{{- end }}
+{{- if and $isReady $unready }}
+{{- $lines := list
+  (printf "cannot upgrade while the pod %s is not ready, because restarting %s could cost the quorum." $unready $name)
+  (printf "Wait for it, or find the cause with: kubectl --namespace %s describe pod %s" $.Release.Namespace $unready)
+  (printf "If its volume is lost or corrupted, delete the claim data-%s and then the pod." $unready)
+  "If it needs the new values, upgrade with updateStrategy.type=OnDelete, delete the pod, and then upgrade with updateStrategy.type=RollingUpdate."
+}}
+{{- fail (join "\n" $lines) }}
+{{- else if and (not $isReady) (lt $number (int $.Values.replicas)) }}
+{{- $unready = $name }}
+{{- end }}
 {{- end }}
 {{- end }}
 

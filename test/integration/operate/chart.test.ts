@@ -1,11 +1,12 @@
-// Renders the Helm chart with `helm template`. test/e2e/deploy.ts installs it on Kubernetes.
+// Renders the Helm chart with `helm template`. chart-lifecycle.test.ts and test/e2e/deploy.ts
+// install it on Kubernetes.
 //
 // @nightly because it needs Helm, which it installs with micromamba.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { X509Certificate } from "node:crypto";
-import { cpSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
+import { cpSync, mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { parseAllDocuments, stringify } from "yaml";
@@ -26,6 +27,8 @@ const SELECTOR = {
     "app.kubernetes.io/component": "member",
   },
 };
+const INIT = { matchLabels: { ...SELECTOR.matchLabels, "app.kubernetes.io/component": "init" } };
+const PEERS = [{ podSelector: SELECTOR }, { podSelector: INIT }];
 
 const parent = temporaryDirectory("chart");
 mkdirSync(join(parent, "charts"));
@@ -78,7 +81,7 @@ test("as a dependency, the chart accepts the parent's keys and prefixes every na
   };
   for (const [name, overrides] of Object.entries(cases)) {
     const manifests = template(parent, { global: { team: "a" }, etcd: { ...etcd, ...overrides } });
-    const suffixed = ["headless", "join", "restore", "state"].map((suffix) => `${name}-${suffix}`);
+    const suffixed = ["headless", "join", "restore"].map((suffix) => `${name}-${suffix}`);
     assert.deepEqual(new Set(namesOf(manifests)), new Set([name, `data-${name}-0`, ...suffixed]));
     assert.ok(commandOf(manifests).includes(`${name}-2=http://${name}-2.${name}-headless.ns.svc`));
     assert.notEqual(ofKind(manifests, "PrometheusRule")[0].spec.groups.length, 0);
@@ -169,13 +172,13 @@ test("custom anti-affinity replaces the default, and spread constraints select t
   assert.deepEqual(spec.topologySpreadConstraints, [{ maxSkew: 1, labelSelector: SELECTOR }, own]);
 });
 
-test("the NetworkPolicy opens the peer port only to members, and no port to every source", () => {
+test("the NetworkPolicy opens the peer port only to members and the init Job, and no port to every source", () => {
   const networkPolicy = { enabled: true, metricsFrom: [] };
   const [policy] = ofKind(render({ ...PLAINTEXT, networkPolicy }), "NetworkPolicy");
   const members = { podSelector: SELECTOR };
   assert.deepEqual(policy.spec.ingress, [
     { ports: [{ port: 2379 }], from: [members, { podSelector: {} }] },
-    { ports: [{ port: 2380 }], from: [members] },
+    { ports: [{ port: 2380 }], from: PEERS },
     { ports: [{ port: 2381 }], from: [members] },
   ]);
 });
@@ -184,36 +187,32 @@ test("without TLS, the peer port is restricted even if the NetworkPolicy is disa
   const [policy] = ofKind(render(PLAINTEXT), "NetworkPolicy");
   const others = [{ port: 1, endPort: 2378 }, { port: 2379 }, { port: 2381 }];
   assert.deepEqual(policy.spec.ingress, [
-    { ports: [{ port: 2380 }], from: [{ podSelector: SELECTOR }] },
+    { ports: [{ port: 2380 }], from: PEERS },
     { ports: [...others, { port: 2382, endPort: 65535 }] },
   ]);
   assert.deepEqual(ofKind(render({ tls: { issuerRef: { name: "ca" } } }), "NetworkPolicy"), []);
 });
 
-test("the pods may bootstrap unless a restore, a ready pod or an earlier upgrade shows a cluster", () => {
-  // `helm template` has no cluster to look at, so this copy takes the objects from its values.
-  const chart = temporaryDirectory("lookups");
-  cpSync(CHART, chart, { recursive: true });
-  const path = join(chart, "templates/state.yaml");
-  const lookup = /lookup "\S+" "(\w+)" \S+ \S+/g;
-  writeFileSync(path, readFileSync(path, "utf8").replace(lookup, ".Values.found$1 | default dict"));
-  const cases: [object, string][] = [
-    [{}, "new"],
-    [{ foundConfigMap: { data: { state: "new" } }, foundStatefulSet: { status: {} } }, "new"],
-    [{ foundStatefulSet: { status: { readyReplicas: 2 } } }, "existing"],
-    [{ foundConfigMap: { data: { state: "existing" } } }, "existing"],
-    [RESTORE, "existing"],
-  ];
-  for (const [values, state] of cases) {
-    const manifests = template(chart, { image: IMAGE, ...PLAINTEXT, ...values });
-    const [{ metadata, data }] = ofKind(manifests, "ConfigMap");
-    assert.deepEqual(data, { state }, JSON.stringify(values));
-    assert.match(commandOf(manifests), /--initial-cluster-state=\$\(CLUSTER_STATE\)/);
-    assert.deepEqual(podOf(manifests).spec.containers[0].env[1], {
-      name: "CLUSTER_STATE",
-      valueFrom: { configMapKeyRef: { name: metadata.name, key: "state" } },
-    });
+test("a render that cannot see the volumes, as Argo CD's, never sends the init request", () => {
+  assert.deepEqual(ofKind(render(PLAINTEXT), "Job"), []);
+});
+
+test("a pod waits for ok-to-stop within its grace period, if the cluster can spare a member", () => {
+  const specOf = (values: object) => podOf(render({ ...PLAINTEXT, ...values })).spec;
+  // Null stands for `helm upgrade --reuse-values` from a chart that lacked the values.
+  for (const [stopWaitSeconds, seconds] of [
+    [null, 600],
+    [0, 0],
+    [3600, 3600],
+  ] as const) {
+    const spec = specOf({ stopWaitSeconds, updateStrategy: null });
+    const hook = spec.containers[0].lifecycle.preStop.exec.command.join(" ");
+    assert.ok(hook.startsWith(`etcdctl member ok-to-stop --self --wait=${seconds}s `), hook);
+    assert.ok(spec.terminationGracePeriodSeconds > seconds);
   }
+  for (const replicas of [1, 2])
+    assert.equal(specOf({ replicas }).containers[0].lifecycle, undefined);
+  assert.equal(ofKind(render(PLAINTEXT), "StatefulSet")[0].spec.minReadySeconds, undefined);
 });
 
 test("the chart rejects values that it must not ignore", () => {

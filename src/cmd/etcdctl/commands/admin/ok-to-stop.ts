@@ -29,7 +29,9 @@ import { RECHECK_AFTER_MS } from "./status.ts";
 import { type Run, reserveStop, runAt } from "./stop-reservation.ts";
 
 interface Answer {
-  /** "isolated" is a no for which no other voter responded. "never" means that waiting cannot help. */
+  /**
+   * "isolated" is a no for which no other voter responded. "never" means that waiting cannot help.
+   */
   readonly verdict: "yes" | "no" | "isolated" | "never";
   readonly reason: string;
   readonly isReserved?: boolean;
