@@ -21,7 +21,7 @@ import { type LocalRecord, Records } from "../../../src/storage/local-record-tab
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { packFolder } from "../../support/packed-folder.ts";
 import { freePorts, type Ports } from "../../support/ports.ts";
-import { programPath } from "../../support/programs.ts";
+import { type ProgramName, programPath } from "../../support/programs.ts";
 import { eventually } from "../../support/until.ts";
 import {
   type Facts,
@@ -40,8 +40,13 @@ const fixture = join(scratch, "fixture");
 const ports = [await freePorts(), await freePorts(), await freePorts()] as const;
 const peerUrlOf = ({ peer }: Ports): string => `http://127.0.0.1:${peer}`;
 const peerUrl = peerUrlOf(ports[0]);
+const joinFlags = [
+  `--initial-cluster=${ports.map((one, at) => `m${at + 1}=${peerUrlOf(one)}`)}`,
+  "--auto-join",
+  `--auto-join-secret-file=${join(fixture, "secret")}`,
+];
 
-function run(program: "etcdctl" | "etcdutl", ...args: string[]): string {
+function run(program: ProgramName, ...args: string[]): string {
   return execFileSync(programPath(program), args, {
     cwd: fixture,
     encoding: "utf8",
@@ -63,9 +68,7 @@ function startFounder(index: 0 | 1 | 2, flags: readonly string[] = []): Promise<
   const name = `m${index + 1}`;
   return MemberProcess.start(OUR_ETCD, join(scratch, name), ports[index], [
     `--name=${name}`,
-    `--initial-cluster=${ports.map((one, at) => `m${at + 1}=${peerUrlOf(one)}`)}`,
-    "--auto-join",
-    `--auto-join-secret-file=${join(fixture, "secret")}`,
+    ...joinFlags,
     ...flags,
   ]);
 }
@@ -79,7 +82,9 @@ async function putAndArchive(key: string, location: string): Promise<void> {
 
 /** Leaves m1 as the only member of a cluster that has evicted a member. Returns the evicted ID. */
 async function evictAndShrink(): Promise<bigint> {
-  const [m1, m2, m3] = await Promise.all([startFounder(0), startFounder(1), startFounder(2)]);
+  const founders = Promise.all([startFounder(0), startFounder(1), startFounder(2)]);
+  run("etcd", "init", ...joinFlags);
+  const [m1, m2, m3] = await founders;
   const idOf = async ({ client }: MemberProcess): Promise<bigint> =>
     (await client.maintenance.status()).header!.memberId;
   const evictedId = await idOf(m3);
