@@ -320,7 +320,10 @@ test("a client that stops reading its socket is disconnected, and its queue stay
   client.send(client.windowUpdate(0, 0x7fff_0000));
   await client.frame(FrameType.Settings, 0);
   client.socket.pause();
+  // The requests must arrive together, because the server stops reading once its output backs up.
+  client.socket.cork();
   for (let id = 1; id < 600; id += 2) client.call(id, "/test.T/Big", Buffer.from([255]));
+  client.socket.uncork();
   // More than socket buffers hold: the server queues and counts the rest.
   await target.until(() => target.server.budget.usedBytes > 10 << 20);
   const bytes = target.server.budget.usedBytes;
