@@ -3,9 +3,8 @@ import { once } from "node:events";
 import { createServer, get, type IncomingMessage } from "node:http";
 import type { AddressInfo } from "node:net";
 import { test } from "node:test";
-import { createSecureContext } from "node:tls";
 import { mockDns } from "../../../test/support/net/name-server.ts";
-import { S3Agent } from "./s3-agent.ts";
+import { S3Agent, s3Trust } from "./s3-agent.ts";
 
 test("the store's name is resolved like every other name", async (t) => {
   const nameServer = await mockDns(t, (query) => (query.startsWith("A ") ? ["127.0.0.1"] : []));
@@ -18,7 +17,7 @@ test("the store's name is resolved like every other name", async (t) => {
     if (before === undefined) delete process.env["no_proxy"];
     else process.env["no_proxy"] = before;
   });
-  const agent = new S3Agent("http:", createSecureContext({ ca: [] }));
+  const agent = new S3Agent("http:", s3Trust([]));
   const url = `http://store.test:${(store.address() as AddressInfo).port}/`;
   const [response] = (await once(get(url, { agent }), "response")) as [IncomingMessage];
   assert.equal(response.resume().statusCode, 204);

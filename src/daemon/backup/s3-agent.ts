@@ -1,33 +1,53 @@
 // Connects the AWS SDK to an object store, directly or through the proxy in HTTP_PROXY or
 // HTTPS_PROXY. Unlike the aws CLI, the SDK for JavaScript ignores those variables.
 
+import type { X509Certificate } from "node:crypto";
 import { type ClientRequest, Agent as HttpAgent } from "node:http";
 import { Agent as HttpsAgent } from "node:https";
 import type { Socket } from "node:net";
-import { checkServerIdentity, type SecureContext } from "node:tls";
+import {
+  checkServerIdentity,
+  type PeerCertificate,
+  type SecureContext,
+  type TLSSocket,
+} from "node:tls";
 import { Agent, type AgentConnectOpts } from "agent-base";
 import { HttpProxyAgent } from "http-proxy-agent";
 import { HttpsProxyAgent } from "https-proxy-agent";
 import { socketLookup } from "../../net/connect.ts";
+import { serverChainError } from "../../net/tls/chains.ts";
+import { makeContext, parseCas } from "../../net/tls/context.ts";
 import { limitRequest, TimeoutError } from "./s3-limits.ts";
 
 /** Includes a proxy's response to CONNECT. */
 export const CONNECT_TIMEOUT_MS = 5000;
+
+/** Verifies both the store and an HTTPS proxy. */
+interface S3Trust {
+  readonly secureContext: SecureContext;
+  /** The CAs in `secureContext`. */
+  readonly cas: readonly X509Certificate[];
+}
+
+/** As for every other connection, an intermediate CA in `ca` is a trust anchor too. */
+export function s3Trust(ca: Buffer[]): S3Trust {
+  const options = { ca, allowPartialTrustChain: true };
+  return { secureContext: makeContext(options), cas: parseCas(ca) };
+}
 
 /**
  * Chooses the route for each request, because the SDK also sends its requests for credentials
  * through this agent, and NO_PROXY may list only one of the two hosts.
  */
 export class S3Agent extends Agent {
-  readonly #secureContext: SecureContext;
+  readonly #trust: S3Trust;
   /** The agents that hold the connections, by proxy URL. */
   readonly #routes = new Map<string | undefined, HttpAgent>();
 
-  /** `secureContext` has the CAs that verify both the store and an HTTPS proxy. */
-  constructor(protocol: "http:" | "https:", secureContext: SecureContext) {
+  constructor(protocol: "http:" | "https:", trust: S3Trust) {
     super({ keepAlive: true });
     this.protocol = protocol;
-    this.#secureContext = secureContext;
+    this.#trust = trust;
   }
 
   /** The base class would guess this from a stack trace. */
@@ -39,22 +59,32 @@ export class S3Agent extends Agent {
   override connect(request: ClientRequest, options: AgentConnectOpts): HttpAgent {
     limitRequest(request);
     const proxy = proxyFor(new URL(`${this.protocol}//${request.getHeader("host")}`), process.env);
-    if (proxy !== undefined && options.secureEndpoint) {
+    if (options.secureEndpoint) {
       // HttpsProxyAgent applies its own TLS options only to the proxy. And in a tunnel to an IP
       // address, Node would check the certificate against the proxy's name.
-      options.secureContext = this.#secureContext;
-      options.checkServerIdentity = (_name, cert) => checkServerIdentity(request.host, cert);
+      options.secureContext = this.#trust.secureContext;
+      options.checkServerIdentity = (_name, linked) =>
+        this.#verify(request.host, linked, (request.socket ?? undefined) as TLSSocket | undefined);
     }
     if (!this.#routes.has(proxy)) this.#routes.set(proxy, this.#createRoute(proxy));
     return this.#routes.get(proxy)!;
   }
 
+  #verify(host: string, linked: PeerCertificate, socket?: TLSSocket): Error | undefined {
+    const reason = serverChainError({ linked, socket, cas: this.#trust.cas });
+    return reason === null ? checkServerIdentity(host, linked) : new Error(reason);
+  }
+
   #createRoute(proxy: string | undefined): HttpAgent {
-    const options = { keepAlive: true, secureContext: this.#secureContext, lookup: socketLookup() };
-    if (this.isSecureEndpoint()) {
-      return proxy === undefined ? new HttpsAgent(options) : new TunnelAgent(proxy, options);
-    }
-    if (proxy === undefined) return new HttpAgent(options);
+    const direct = { keepAlive: true, lookup: socketLookup() };
+    if (proxy === undefined)
+      return this.isSecureEndpoint() ? new HttpsAgent(direct) : new HttpAgent(direct);
+    const options = {
+      ...direct,
+      secureContext: this.#trust.secureContext,
+      checkServerIdentity: (host: string, linked: PeerCertificate) => this.#verify(host, linked),
+    };
+    if (this.isSecureEndpoint()) return new TunnelAgent(proxy, options);
     // This agent rewrites an already buffered request for the proxy only on a new connection.
     return new HttpProxyAgent(proxy, { ...options, keepAlive: false });
   }

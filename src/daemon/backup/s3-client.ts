@@ -9,9 +9,9 @@ import { isDeepStrictEqual } from "node:util";
 import { S3Client, type S3ClientConfig } from "@aws-sdk/client-s3";
 import { getProfileName, parseKnownFiles } from "@smithy/core/config";
 import { shortDurationText } from "../../base/duration-text.ts";
-import { makeContext, readCaBundle, systemCas } from "../../net/tls/context.ts";
+import { readCaBundle, systemCas } from "../../net/tls/context.ts";
 import type { S3Location } from "./location.ts";
-import { CONNECT_TIMEOUT_MS, S3Agent } from "./s3-agent.ts";
+import { CONNECT_TIMEOUT_MS, S3Agent, s3Trust } from "./s3-agent.ts";
 import { describeErrors, S3Error } from "./s3-errors.ts";
 import { splitUploads } from "./s3-limits.ts";
 
@@ -109,7 +109,7 @@ function createClient(location: S3Location, settings: Settings): S3Client {
     profile["region"] ||
     (hasCustomEndpoint ? DEFAULT_REGION : undefined);
   const style = profile["s3.addressing_style"];
-  const secureContext = makeContext({ ca: cas });
+  const trust = s3Trust(cas);
   const client = new S3Client({
     ...(endpoint === undefined ? {} : { endpoint }),
     ...(region === undefined ? {} : { region }),
@@ -124,8 +124,8 @@ function createClient(location: S3Location, settings: Settings): S3Client {
       connectionTimeout: CONNECT_TIMEOUT_MS,
       // `S3Agent` sets the other timeouts.
       socketTimeout: 0,
-      httpAgent: new S3Agent("http:", secureContext),
-      httpsAgent: new S3Agent("https:", secureContext),
+      httpAgent: new S3Agent("http:", trust),
+      httpsAgent: new S3Agent("https:", trust),
     },
   });
   describeErrors(client);
