@@ -40,6 +40,8 @@ const UNKNOWN_VERSION = "unknown";
  * real clients use about a dozen.
  */
 const MAX_VERSION_LABELS = 50;
+/** A member notices within two election timeouts that it has no leader. The rest is a margin. */
+const LEADER_LOSS_ELECTION_TIMEOUTS = 2.5;
 
 export class Guard {
   readonly clientRequests: Family<Counter> = new Family(
@@ -168,8 +170,9 @@ export class Guard {
     policy: MethodPolicy,
     held: HeldRequest<DeniedRequest<Call>>,
   ): void {
-    const { admission, reads } = this.#deps;
+    const { admission, reads, clock, options } = this.#deps;
     const ready = (): void => {
+      timer?.cancel();
       const request = held.take();
       if (request === undefined) return;
       const { call, bytes, handle } = request;
@@ -181,10 +184,16 @@ export class Guard {
         this.#failWith(policy.path, call, error);
       }
     };
-    reads.wait({
-      ready,
-      fail: (error) => held.take()?.call.fail(errorForMethod(policy.path, error)),
-    });
+    const fail = (error: RpcError): void => {
+      timer?.cancel();
+      held.take()?.call.fail(errorForMethod(policy.path, error));
+    };
+    // Just after a quorum loss, the barrier would outlast the client's timeout. A status request
+    // needs no login once the member has noticed that loss.
+    const timer = policy.isAdminStatus
+      ? clock.after(LEADER_LOSS_ELECTION_TIMEOUTS * options.electionMs, ready)
+      : undefined;
+    reads.wait({ ready, fail });
   }
 
   #hold<Call extends UnaryCall | StreamCall>(
