@@ -541,7 +541,7 @@ class ClusterSection {
     "initial-cluster-state",
     choice("new", "existing"),
     "new",
-    "'new' to bootstrap a cluster or 'existing' to join one. Ignored if the member has data.",
+    "'new' to bootstrap a cluster or 'existing' to join one. Ignored if the member has data, and with --auto-join.",
   );
   readonly initialClusterToken: MemberFlag<string> = flag(
     "initial-cluster-token",
@@ -554,7 +554,7 @@ class ClusterSection {
       "auto-join",
       bool,
       false,
-      "If this member has no data, generate a new member ID, then bootstrap a cluster or join the existing one.",
+      "If this member has no data, generate a new member ID, then join the existing cluster or wait for 'etcd init'.",
     ),
   );
   readonly autoJoinSecretFile: ServerFlag<string> = quorateOnly(
