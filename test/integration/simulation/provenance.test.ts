@@ -268,12 +268,12 @@ test("an etcd member that received a snapshot is not a witness either", () => {
   copyUnnoticed(cluster, startEtcd, [2]);
   cluster.world.runFor(SETTLE_MS);
   assert.equal(valuesOf(cluster, 1, 2, 3), "212");
-  assert.ok(!cluster.member(2).status.isQuarantined);
+  assert.ok(!cluster.member(2).status.isQuarantined && !cluster.member(2).status.isDisputed);
 });
 
 for (const isRecordLost of [false, true]) {
   const peer = isRecordLost ? "a peer that has never responded" : "an etcd member";
-  test(`after a restart, no repair starts while ${peer} is down`, () => {
+  test(`after a restart, a quorum repairs a member although ${peer} is down`, () => {
     const cluster = withLagging(5, [5]);
     restartAsEtcd(cluster, 5);
     cluster.world.runFor(1000);
@@ -284,8 +284,7 @@ for (const isRecordLost of [false, true]) {
     assert.ok(cluster.awaitReady());
     diverge(cluster, cluster.member(2));
     cluster.world.runFor(SETTLE_MS);
-    assert.equal(valuesOf(cluster, 1, 2, 3, 4), "1211");
-    assert.equal(cluster.member(2).consistency.mayHaveDiverged, isRecordLost);
+    assert.equal(valuesOf(cluster, 1, 2, 3, 4), "1111");
   });
 }
 
