@@ -210,7 +210,7 @@ const PARTIAL_PARTITION_ONE_IN = 5;
 /** Short enough for transfers to coincide with faults, and for a run to outlast every hold. */
 const PLACEMENT_WAITS_MS: readonly number[] = [1000, 10_000];
 
-/** About how long empty members with --auto-join wait before they form a cluster. */
+/** Time for `etcd init` to create the cluster. */
 const AUTO_JOIN_BOOTSTRAP_MS = 6000;
 
 /** The backup directory of runs that keep their backups on each member's data disk. */
