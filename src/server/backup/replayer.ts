@@ -1,7 +1,7 @@
-// Rebuilds a past state in a scratch database (../offline.ts). The replayer downloads a full backup,
-// and then applies the Raft entries that continuous backup has archived. It compares the checksum
-// of the keys with the checksum that the member recorded, which reveals entries from a different
-// history of the cluster.
+// Rebuilds a past state in a scratch database (../offline.ts). The replayer downloads a full
+// backup, and then applies the Raft entries that continuous backup has archived. It compares the
+// checksum of the keys with the checksum that the member recorded, which reveals entries from a
+// different history of the cluster.
 
 import { humanSize } from "../../base/human-size.ts";
 import { type Disk, removeQuietly } from "../../io/io.ts";
