@@ -27,6 +27,7 @@ import { EvictedData } from "../server/auto-join/evicted-data.ts";
 import { catchError } from "../server/backup/backup-store.ts";
 import { saveSnapshot } from "../server/backup/replayer.ts";
 import { settleForced } from "../server/bootstrap/directory-facts.ts";
+import { BUMPED_WATCH_LEAD } from "../server/bootstrap/restored.ts";
 import { clusterIdOf, memberIdOf } from "../server/cluster/identity.ts";
 import { recordForcedIncarnation } from "../server/cluster/incarnation.ts";
 import { confChangeOf, NO_CONF_STATE } from "../server/conf-change.ts";
@@ -41,12 +42,7 @@ import { encodeConfState, idText, type MemberRecord, Members } from "../state/me
 import type { Backend } from "../storage/backend.ts";
 import { copyBackup, hasBackupHash } from "../storage/backup/backup.ts";
 import { startAtRevision } from "../storage/backup/restore.ts";
-import {
-  addBump,
-  aheadOfClockWarning,
-  bumpByClock,
-  clockRevision,
-} from "../storage/backup/revision-bump.ts";
+import { addBump, bumpByClock, clockRevision } from "../storage/backup/revision-bump.ts";
 import {
   type DataDirOptions,
   localRecordsOf,
@@ -55,6 +51,7 @@ import {
 } from "../storage/data-dir.ts";
 import { Records } from "../storage/local-record-table.ts";
 import type { LocalRecords } from "../storage/local-records.ts";
+import { Bucket, MetaKey, uint64Bytes } from "../storage/schema.ts";
 import { parseSnapName, snapshotDbFileName, writeSnapshot } from "../storage/snapshot/snapshots.ts";
 import type { V2Membership } from "../storage/snapshot/v2-store.ts";
 import { replaceWal } from "../storage/wal/replace.ts";
@@ -237,8 +234,9 @@ export class Recovery {
     const revision = currentRevision(backend);
     const newRevision = isRepeat ? revision : this.#bump(findings, revision);
     if (newRevision > revision) startAtRevision(backend, silentLogger, newRevision);
-    const bumpWarning = aheadOfClockWarning(newRevision, this.#deps.clock.wallMs());
-    if (this.#options.bumpRevision && bumpWarning !== undefined) warnings.push(`${bumpWarning}.`);
+    // As after a restore, clients may have seen revisions that the new cluster has not reached.
+    const watchLead = this.#options.bumpRevision === 0 ? 1 : BUMPED_WATCH_LEAD;
+    if (!isRepeat) backend.put(Bucket.meta, MetaKey.watchLead, uint64Bytes(watchLead));
     backend.setConfState(encodeConfState({ ...NO_CONF_STATE, voters: [self.id] }));
     backend.resetApplied(index, term);
     yield* commit(backend);

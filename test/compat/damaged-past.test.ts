@@ -61,7 +61,7 @@ const clock = new NodeClock();
 
 /**
  * A fixed bump after a recovery leads ahead of the clock, and a lost database takes the evidence
- * with it. The restore runbook promises nothing until the clock has caught up.
+ * with it. Until the clock has caught up, the revision can therefore go backward.
  */
 function clockAfter({ steps }: Past): NodeClock {
   const sinceRecovery = steps.includes("recover") ? steps.slice(steps.indexOf("recover")) : [];

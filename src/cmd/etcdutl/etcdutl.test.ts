@@ -191,18 +191,15 @@ describe("etcdutl", () => {
     assert.ok(harness.out.endsWith(`, ${3 + bump}, ${3 + bump}\n`), harness.out);
   });
 
-  it("warns if a bump leads ahead of the clock, but not for a host whose clock is a little behind", async () => {
+  it("keeps an explicit bump exact, even if it leads ahead of the clock", async () => {
     const harness = new Harness();
     await harness.fill();
-    const restore = async (leadMs: number): Promise<string> => {
-      const bump = clockRevision(harness.clock.wallMs() + leadMs);
-      const flags = ["--skip-hash-check", "--mark-compacted", `--bump-revision=${bump}`];
-      const words = ["snapshot", "restore", "/d/member/snap/db", `--data-dir=/r${leadMs}`];
-      assert.equal(await harness.run(...words, ...flags), 0, harness.err);
-      return harness.err;
-    };
-    assert.doesNotMatch(await restore(30_000), /\twarn\t/);
-    assert.match(await restore(3_600_000), /\twarn\t.*ahead of the clock until 20\d\d-/);
+    const bump = clockRevision(harness.clock.wallMs() + 3_600_000);
+    const flags = ["--skip-hash-check", "--mark-compacted", `--bump-revision=${bump}`];
+    const words = ["snapshot", "restore", "/d/member/snap/db", "--data-dir=/r"];
+    assert.equal(await harness.run(...words, ...flags), 0, harness.err);
+    assert.equal(await harness.run("hashkv", "/r/member/snap/db"), 0);
+    assert.ok(harness.out.endsWith(`, ${3 + bump}, ${3 + bump}\n`), harness.out);
   });
 
   it("restores the same revisions regardless of the file name", async () => {
@@ -328,6 +325,7 @@ describe("a compressed snapshot", () => {
       harness.disk.makeDirectory("/out");
       const code = await harness.run("recover", "--snapshot=/s.db.gz", "--output=/out/new.db");
       assert.deepEqual([code, harness.disk.list("/out")], [0, ["new.db"]], harness.err);
+      assert.match(harness.out, /^Sources:\n.*\/s\.db\.gz/m);
       await harness.run("snapshot", "status", "/out/new.db", "-w", "json");
       assert.ok(JSON.parse(harness.out).revision > 3, harness.out);
       assert.ok(harness.read("/out/new.db").includes("v3"));

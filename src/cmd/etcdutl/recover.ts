@@ -124,13 +124,15 @@ async function recoverSnapshot(
   const { disk } = session.deps;
   if (disk.exists(outputPath)) throw badArguments(`${outputPath} already exists`);
   const decompressedPath = `${outputPath}.decompressed-${crypto.randomUUID()}`;
-  const report = await openSnapshot(disk, inputPath, decompressedPath)
-    .then((input) => {
-      input.close();
-      const deps = { ...session.deps, random: new NodeRandom() };
-      return toPromise(recoverFile(deps, { ...options, inputPath: input.path }));
-    })
-    .finally(() => removeQuietly(disk, decompressedPath));
+  const salvage = async () => {
+    const input = await openSnapshot(disk, inputPath, decompressedPath);
+    input.close();
+    const deps = { ...session.deps, random: new NodeRandom() };
+    const found = await toPromise(recoverFile(deps, { ...options, inputPath: input.path }));
+    const sources = found.sources.map((text) => text.replace(input.path, () => inputPath));
+    return { ...found, sources };
+  };
+  const report = await salvage().finally(() => removeQuietly(disk, decompressedPath));
   const next = `run "etcdutl snapshot restore ${shellWord(outputPath)}"`;
   const data = { path: outputPath, revision: report.revision, report: reportJson(report) };
   session.show(textView(reportText(report, next, Infinity), data));
@@ -258,7 +260,7 @@ function planText(plan: RecoveryPlan): string {
       : `  2. Make ${name} the only member and a voter. Remove all other members permanently.`,
     newRevision > revision
       ? `  3. Raise the revision from ${revision} to ${newRevision} and compact the history, so that clients list again.`
-      : `  3. Continue at revision ${revision}. Clients that have seen a later one will miss changes without an error.`,
+      : `  3. Continue at revision ${revision}. A watch that has seen a later one misses changes if it resumes after the cluster has reached it again.`,
     ...plan.warnings.map(printable),
     "Leases restart with their full TTL.",
     ...alarms.map(({ alarm }) =>

@@ -33,9 +33,9 @@ import type { UtlSession } from "./utl-session.ts";
 const MEMORY_MAP_BYTES = 10n * 1024n ** 3n;
 const DEFAULT_PEER_URL = "http://localhost:2380";
 const UNBUMPED_WARNING =
-  "the revision goes back to the snapshot's, so watches that clients still have open will silently " +
-  "miss changes: restart those clients, or restore with --mark-compacted and the --bump-revision " +
-  'that "etcdutl snapshot suggest-bump" prints';
+  "the revision goes back to the snapshot's, so a watch that resumes only after the cluster has " +
+  "reached its revision again will silently miss changes: restart the clients, or restore with " +
+  '--mark-compacted and the --bump-revision that "etcdutl snapshot suggest-bump" prints';
 const UNCOORDINATED_BUMP =
   "all members need the same new revision, which separate runs of this command cannot choose; " +
   'write one file with --output and see "etcdctl runbook restore", or pass the same ' +
@@ -66,7 +66,7 @@ export function defineRestoreFlags(flags: FlagSet): RestoreFlags {
     skipHashCheck: flags.boolean(
       "skip-hash-check",
       false,
-      "skip the integrity check; use this for a file copied from a data directory",
+      "do not require or check the SHA-256; use this for a file copied from a data directory",
     ),
     markCompacted: flags.boolean(
       "mark-compacted",

@@ -23,7 +23,7 @@ const HASH_FORMAT = 2;
  * ahead has seen another history, because an earlier restore had a larger bump.
  * @fixed because the database stores it
  */
-const BUMPED_WATCH_LEAD = 1_000_000;
+export const BUMPED_WATCH_LEAD = 1_000_000;
 const { alarm, auth, authRoles, authUsers, lease } = Bucket;
 const RESTORED_BUCKETS = [alarm, auth, authRoles, authUsers, lease];
 

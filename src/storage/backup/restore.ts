@@ -23,7 +23,7 @@ import type { V2Membership } from "../snapshot/v2-store.ts";
 import type { WalEntry } from "../wal/record.ts";
 import { Wal } from "../wal/wal.ts";
 import { BackupError, copyBackup, verifyDatabase } from "./backup.ts";
-import { addBump, aheadOfClockWarning, bumpByClock } from "./revision-bump.ts";
+import { addBump, bumpByClock } from "./revision-bump.ts";
 
 /** Directory entries that a file system creates in the root of an empty volume. */
 const VOLUME_ENTRIES: ReadonlySet<string> = new Set(["lost+found"]);
@@ -185,8 +185,6 @@ function bumpRevision(backend: Backend, { clock, log, bumpRevision: bump }: Rest
     "new-latest-revision": revision,
   });
   startAtRevision(backend, log, revision);
-  const warning = aheadOfClockWarning(revision, clock.wallMs());
-  if (warning !== undefined) log.warn(warning);
 }
 
 /**

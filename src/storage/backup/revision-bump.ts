@@ -5,6 +5,9 @@
 // restore, and a fixed bump would then lead to the same revisions again. So the number comes from
 // the clock, scaled to advance faster than a cluster writes. Each restore then starts above
 // everything that happened since the previous one, whichever data it starts from.
+//
+// An explicit bump is exact, as in etcd, and can end below an earlier one. No file shows that, so
+// the members cancel the watches that resume from such a revision (server/bootstrap/restored.ts).
 
 import { isoTime } from "../../io/system-clock.ts";
 
@@ -14,8 +17,6 @@ const EPOCH_MS = 1_577_836_800_000;
 const REVISIONS_PER_MS = 50;
 /** @fixed by Lua clients, such as APISIX, which print only 14 digits of a number */
 const REVISION_LIMIT = 1e14;
-/** A bump from another host can lead this far ahead, because the hosts' clocks differ. */
-const TOLERATED_LEAD_MS = 60_000;
 
 /** Returns the revision that corresponds to a time, or 0 if that time cannot be the present. */
 export function clockRevision(wallMs: number): number {
@@ -34,20 +35,6 @@ export function bumpByClock(revision: number, wallMs: number): number {
     `cannot derive a revision above ${revision} from this host's time, ` +
       `${isoTime(wallMs)}; correct the clock, or pass a --bump-revision that ` +
       "leads beyond every revision that clients have seen",
-  );
-}
-
-/**
- * Returns a warning if an explicit bump has led ahead of the clock. Only the database records that,
- * so a later restore or recovery without it cannot know.
- */
-export function aheadOfClockWarning(revision: number, wallMs: number): string | undefined {
-  const caughtUpMs = EPOCH_MS + Math.ceil(revision / REVISIONS_PER_MS);
-  if (clockRevision(wallMs) === 0 || caughtUpMs <= wallMs + TOLERATED_LEAD_MS) return undefined;
-  return (
-    `--bump-revision puts the revision ahead of the clock until ${isoTime(caughtUpMs)}; ` +
-    "if you restore older data or lose the database before then, the revision can go backward, " +
-    "so restart all clients that have watches in that case"
   );
 }
 

@@ -4,6 +4,7 @@ import { silentLogger } from "../../../src/base/log.ts";
 import { PeerError } from "../../../src/io/peer-error.ts";
 import { finish } from "../../../src/io/task.ts";
 import { findObstacle, probeMembers } from "../../../src/salvage/quorum-probe.ts";
+import { readWatchLead } from "../../../src/server/bootstrap/restored.ts";
 import type { Member } from "../../../src/server/member/member.ts";
 import { clockRevision } from "../../../src/storage/backup/revision-bump.ts";
 import { localRecordsOf } from "../../../src/storage/data-dir.ts";
@@ -93,13 +94,17 @@ for (const bumpRevision of [undefined, 2e9]) {
   });
 }
 
-test("the plan warns if a bump leads ahead of the clock", async () => {
+test("a recovery that ends below an earlier one's revision cancels the watches from there", async () => {
   const cluster = TestCluster.started({ size: 3 });
   for (const at of [1, 2, 3]) cluster.kill(at);
   const bumpRevision = clockRevision(cluster.world.machine(1n).start().clock.wallMs() + 3_600_000);
-  assert.deepEqual((await runRecover(cluster, 2, { bumpRevision: 2e9 })).warnings, []);
-  const { warnings } = await runRecover(cluster, 3, { bumpRevision });
-  assert.match(warnings.join(), /ahead of the clock until/);
+  const seen = (await runRecover(cluster, 1, { bumpRevision })).newRevision;
+  const { newRevision } = await runRecover(cluster, 2);
+  const lead = readWatchLead(startAlone(cluster, 2).backend);
+  assert.ok(lead > 1 && newRevision + lead < seen, `${newRevision} + ${lead} after ${seen}`);
+  cluster.kill(2);
+  await runRecover(cluster, 3, { bumpRevision: 0 });
+  assert.equal(readWatchLead(startAlone(cluster, 3).backend), 1);
 });
 
 test("a voter keeps an acknowledged write that it does not know to be committed", async () => {
