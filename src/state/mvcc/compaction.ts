@@ -262,6 +262,7 @@ export class Compaction {
       case "collect":
         if (!this.#collect(revision)) return "index";
         if (this.#mvcc.tombstoneSummary.hasUnsavedTombstones) this.#saveTombstoneSummary();
+        this.#mvcc.revisionEnds.compact(revision);
         job.phase = "delete";
         return "index";
       case "delete":
@@ -359,7 +360,6 @@ export class Compaction {
       currentRevision,
     );
     this.#mvcc.compactRevision = revision;
-    this.#mvcc.revisionEnds.compact(revision);
     records.put(Bucket.meta, MetaKey.scheduledCompactRev, revisionBytes(revision, 0));
     this.#estimateBacklog();
   }
@@ -470,7 +470,7 @@ export class Compaction {
 
   /** Deletes some of the collected records. Returns true when none remain. */
   #delete(job: CompactionJob, maxDeletions: number): boolean {
-    const { records, index, spaceUsage, tombstoneJournal } = this.#mvcc;
+    const { records, index, spaceUsage, tombstoneJournal, revisionEnds } = this.#mvcc;
     const obsolete = this.#obsolete;
     const tombstones: Tombstone[] = [];
     // A large record counts as several records against this budget (`workUnitsOf`).
@@ -497,6 +497,7 @@ export class Compaction {
         isTombstone,
         job.records === "present" ? obsolete.checksum : 0,
       );
+      revisionEnds.remove(main, sub);
       if (isTombstone) tombstones.push({ main, sub, key });
       this.#stepRecordCount++;
       this.deletedTotal++;

@@ -91,6 +91,56 @@ test("a scan reports the lost end of a large transaction, even after a compactio
   }
 });
 
+for (const isRestarted of [false, true]) {
+  const when = isRestarted ? "after a restart" : "without a restart";
+  test(`a scan reports any lost record of the compact revision, ${when}`, () => {
+    for (const [main, count] of [
+      [3, 1],
+      [4, 3],
+      [7, 3],
+    ] as const) {
+      for (let sub = 0; sub < count; sub++) {
+        let s = new AppliedState();
+        writeHistory(s);
+        s.compact(main);
+        s.finishCompaction();
+        if (isRestarted) s = s.restarted();
+        assert.ok(scan(s, main) >= count);
+        lose(s, main, sub, /* tombstone */ main === 7);
+        let visitCount = 0;
+        assert.throws(() => scan(s, main, () => void visitCount++), CorruptionError);
+        assert.equal(visitCount, sub);
+      }
+    }
+  });
+
+  test(`a put that its own transaction has superseded is compacted, not lost, ${when}`, () => {
+    let s = new AppliedState();
+    // As in etcd, the check for duplicate keys overlooks a range without an end.
+    const requestDeleteRange = { key: bytes("b"), rangeEnd: bytes("\0") };
+    s.txn({ success: [put("a"), put("b"), { requestDeleteRange }] });
+    s.compact(2);
+    s.finishCompaction();
+    if (isRestarted) s = s.restarted();
+    assert.equal(scan(s, 2), 2);
+    lose(s, 2, 2, /* tombstone */ true);
+    assert.throws(() => scan(s, 2), CorruptionError);
+  });
+}
+
+test("tombstones that an older etcd has dropped at the compact revision are not lost", () => {
+  const compacted = new AppliedState();
+  compacted.put("a", "v");
+  compacted.txn({ success: [{ requestDeleteRange: { key: bytes("a") } }, put("b")] });
+  compacted.compact(3);
+  compacted.finishCompaction();
+  lose(compacted, 3, 0, /* tombstone */ true);
+  const s = compacted.restarted();
+  assert.equal(scan(s, 3), 1);
+  lose(s, 3, 1);
+  assert.throws(() => scan(s, 3), CorruptionError);
+});
+
 test("gaps that a file has at startup are accepted, because etcd serves such a file", () => {
   for (const [main, sub] of [
     [3, 0],

@@ -1,6 +1,6 @@
-// The last sub revision of each revision that is not compacted. With it, a scan in revision order
-// knows which record must come next, and notices one that the disk has lost. The key index cannot
-// tell that, because it is ordered by key.
+// The last sub revision of each revision from the compact revision on. With it, a scan in revision
+// order knows which record must come next, and notices one that the disk has lost. The key index
+// cannot tell that, because it is ordered by key.
 //
 // Most revisions have a single record, so a block of revisions takes memory only once it has a
 // transaction with several, and then usually one byte per revision.
@@ -14,15 +14,21 @@ const BLOCK_REVISIONS = 4096;
 const REVISION_COST_US = 0.1;
 
 export class RevisionEnds {
-  /** From this revision on, records are numbered without gaps. Revision 1 has none. */
-  completeFrom = 2;
+  /** The oldest revision whose records are known. Revision 1 has none. */
+  #first = 2;
+  /**
+   * Has a 1 for each sub revision of `#first` that a compaction to it keeps, or is undefined if it
+   * keeps all. It drops a put if the same transaction has changed the key again, and older versions
+   * of etcd also drop tombstones.
+   */
+  #keptInFirst: Uint8Array | undefined;
   memoryBytes = 0;
   readonly #blocks = new Map<number, Uint8Array | Uint32Array>();
 
   /**
-   * Lists the revisions after `compactRevision`, up to `currentRevision`. If they have a gap, only
-   * later ones count as complete, because tools other than etcd and Quorate can delete records from
-   * a file.
+   * Lists the revisions from `compactRevision` to `currentRevision`. If they have a gap that no
+   * compaction explains, only later ones are known, because tools other than etcd and Quorate can
+   * delete records from a file.
    */
   static *ofIndex(
     index: KeyIndex,
@@ -30,22 +36,48 @@ export class RevisionEnds {
   ): Steps<RevisionEnds> {
     const { history } = index;
     const { currentRevision, recordsPerStep } = range;
-    const first = Math.max(2, range.compactRevision + 1);
+    const compactRevision = Math.max(1, range.compactRevision);
     const ends = new RevisionEnds();
-    let missingCount = currentRevision - first + 1;
+    let kept = new Uint8Array(1);
+    let missingCount = currentRevision - compactRevision;
     let visitCount = 0;
-    for (let slot = 0; slot < index.keyCount && first <= currentRevision; slot++) {
+    for (let slot = 0; slot < index.keyCount; slot++) {
       let node = history.readNewest(slot);
-      for (;;) {
+      for (let newerMain = Infinity, isTombstone = false; ; ) {
         const { foundMainRevision: main, foundSubRevision: sub } = history;
-        if (main >= first) missingCount += ends.add(main, sub) - 1;
         if (++visitCount % recordsPerStep === 0) yield recordsPerStep * REVISION_COST_US;
-        if (main < first || node === 0) break;
+        if (main < compactRevision) break;
+        const rise = ends.add(main, sub);
+        if (main > compactRevision) missingCount += rise - 1;
+        else if (newerMain > main || isTombstone) {
+          if (sub >= kept.length) kept = grown(kept, 2 * sub);
+          kept[sub] = 1;
+        }
+        if (node === 0) break;
+        newerMain = main;
+        isTombstone = history.isTombstoneNode(node);
         node = history.readNode(node);
       }
     }
-    ends.completeFrom = missingCount === 0 ? first : currentRevision + 1;
+    if (missingCount !== 0) ends.#first = currentRevision + 1;
+    else if (compactRevision >= ends.#first) {
+      ends.#first = compactRevision;
+      if (kept.subarray(0, ends.lastSubOf(compactRevision) + 1).includes(0))
+        ends.#keptInFirst = kept;
+    }
     return ends;
+  }
+
+  /** Reports whether a record must exist in [(`fromMain`, `fromSub`), (`toMain`, `toSub`)). */
+  hasRecordBetween(fromMain: number, fromSub: number, toMain: number, toSub: number): boolean {
+    for (let main = Math.max(fromMain, this.#first); main <= toMain; main++) {
+      const kept = main === this.#first ? this.#keptInFirst : undefined;
+      const endSub = main === toMain ? toSub : this.lastSubOf(main) + 1;
+      for (let sub = main === fromMain ? fromSub : 0; sub < endSub; sub++) {
+        if (kept === undefined || kept[sub] === 1) return true;
+      }
+    }
+    return false;
   }
 
   lastSubOf(main: number): number {
@@ -65,15 +97,30 @@ export class RevisionEnds {
     return rise;
   }
 
-  /** Forgets the revisions up to `revision`, whose records a compaction may delete. */
+  /** Notes that a compaction has deleted a record. */
+  remove(main: number, sub: number): void {
+    if (main !== this.#first) return;
+    this.#keptInFirst ??= new Uint8Array(this.lastSubOf(main) + 1).fill(1);
+    this.#keptInFirst[sub] = 0;
+  }
+
+  /** Forgets the revisions before `revision`, whose records a compaction is about to delete. */
   compact(revision: number): void {
-    this.completeFrom = Math.max(this.completeFrom, revision + 1);
+    if (revision <= this.#first) return;
+    this.#first = revision;
+    this.#keptInFirst = undefined;
     for (const [at, block] of this.#blocks) {
-      if (at >= blockOf(revision + 1)) continue;
+      if (at >= blockOf(revision)) continue;
       this.#blocks.delete(at);
       this.memoryBytes -= block.byteLength;
     }
   }
+}
+
+function grown(bytes: Uint8Array, length: number): Uint8Array<ArrayBuffer> {
+  const copy = new Uint8Array(length);
+  copy.set(bytes);
+  return copy;
 }
 
 function blockOf(main: number): number {

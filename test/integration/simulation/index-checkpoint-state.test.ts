@@ -66,13 +66,14 @@ function contentOf({ state, store }: AppliedState): Record<string, unknown> {
   };
   visit(ROOT);
   const hash = Job.runSync(new KeyValueHashJob(mvcc, 0).run());
-  const { completeFrom } = mvcc.revisionEnds;
-  const lastSubs = Array.from({ length: mvcc.currentRevision - completeFrom + 1 }, (_, at) =>
-    mvcc.revisionEnds.lastSubOf(completeFrom + at),
-  );
+  const first = Math.max(1, mvcc.compactRevision);
+  const revisionEnds = Array.from({ length: mvcc.currentRevision - first + 1 }, (_, at) => [
+    mvcc.revisionEnds.lastSubOf(first + at),
+    mvcc.revisionEnds.hasRecordBetween(first + at, 0, first + at + 1, 0),
+  ]);
   return {
     keys,
-    revisionEnds: [completeFrom, lastSubs],
+    revisionEnds,
     rows,
     deleted: [index.deletedKeyCount, spaceUsage.tombstones],
     records: store.recordCount,
