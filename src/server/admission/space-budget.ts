@@ -1,10 +1,9 @@
 // Measures this member's disk and history for the formulas in budgets.ts, and combines the results
 // with what the peers have reported.
 //
-// One member's disk must not hold up the others. A member compacts only for its own budgets, and
-// delays or rejects writes only for the disks of the best quorum. A compaction applies to all
-// members, so a retention is also cut short only for that quorum's disks. A member whose disk is
-// full while that quorum has space exits, as in etcd.
+// One member's disk must neither hold up the others nor cost them their history, which a compaction
+// removes on all members. So a member compacts, and delays or rejects writes, only for the disks of
+// the best quorum. A member whose disk is full while that quorum has space exits, as in etcd.
 
 import type { Disk } from "../../io/io.ts";
 import { GUARANTEED_QUOTA_RATIO } from "../../state/accounting/quota.ts";
@@ -34,8 +33,8 @@ import type { MemoryAdmission } from "./memory-admission.ts";
 /** `tryExtend` raises the budgets to this multiple of the current history. */
 const EXTENSION_FACTOR = 1.25;
 /**
- * With a retention, the peers' reports decide when to compact. Their budgets change as the WAL
- * grows, so the reports are renewed after this fraction of a segment has been written (16 MB).
+ * The peers' reports decide when to compact. Their budgets change as the WAL grows, so the reports
+ * are renewed after this fraction of a segment has been written (16 MB).
  */
 const REPORT_SEGMENT_RATIO = 1 / 4;
 /** How long a write may wait for space. etcdctl times out after five seconds. */
@@ -154,8 +153,7 @@ export class SpaceBudget {
   }
 
   #refreshReports(): void {
-    const { options, backend, peerStatus } = this.#deps;
-    if (options.autoCompaction === undefined) return;
+    const { backend, peerStatus } = this.#deps;
     const writtenBytes = backend.writtenBytes - this.#refreshedAtBytes;
     if (writtenBytes < REPORT_SEGMENT_RATIO * this.#segmentBytes) return;
     this.#refreshedAtBytes = backend.writtenBytes;
@@ -181,9 +179,7 @@ export class SpaceBudget {
 
   get tightest(): HistoryBudget {
     const own = this.#budgets;
-    const hasRetention = this.#deps.options.autoCompaction !== undefined;
-    const disk = hasRetention ? Math.max(own.disk, this.#quorum.historyBytes) : own.disk;
-    const budgets = { ...own, disk };
+    const budgets = { ...own, disk: Math.max(own.disk, this.#quorum.historyBytes) };
     const kind = (["quota", "disk", "memory"] as const).reduce((left, right) =>
       budgets[right] < budgets[left] ? right : left,
     );

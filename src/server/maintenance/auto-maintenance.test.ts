@@ -43,29 +43,82 @@ function write(cluster: TestCluster, ratio: number, keyCount = 1, valueBytes = 1
 const resultsOf = (cluster: TestCluster): string[] =>
   cluster.member(1).maintenance.auto.events.map(({ action, result }) => `${action} ${result}`);
 
+/** Writes history until the pages in use take this fraction of the quota. */
+function fillTo(cluster: TestCluster, ratio: number): void {
+  const { backend, state } = cluster.member(1);
+  while (backend.sizeInUseBytes < ratio * state.quota.quotaBytes) {
+    write(cluster, 0.01);
+    cluster.world.runFor(1000);
+  }
+}
+
+function compactAll(cluster: TestCluster): void {
+  const { currentRevision: revision } = cluster.member(1).mvcc;
+  cluster.api(1).call(Paths.KV.Compact, encodeCompactionRequest({ revision }));
+}
+
 test("history expires after five minutes, or five minutes after it was last read", () => {
   const cluster = start(1);
-  const { mvcc, maintenance } = cluster.member(1);
-  write(cluster, 0.7);
+  fillTo(cluster, 0.81);
+  cluster.restart(1);
+  const { mvcc, maintenance, backend } = cluster.member(1);
   cluster.world.runFor(4.9 * MINUTE_MS);
   assert.equal(mvcc.compactRevision, -1);
-  maintenance.needs.recordRead(10);
+  maintenance.needs.recordRead(3);
   cluster.world.runFor(4.9 * MINUTE_MS);
-  assert.equal(mvcc.compactRevision, 10);
-  cluster.world.runFor(MINUTE_MS);
-  assert.equal(mvcc.compactRevision, mvcc.currentRevision);
-  assert.equal(resultsOf(cluster).at(-1), "defragment done");
-  assert.ok(maintenance.auto.reclaimedBytes.value > QUOTA_BYTES);
+  assert.equal(mvcc.compactRevision, 3);
+  cluster.world.runFor(30 * MINUTE_MS);
+  const ratio = backend.sizeInUseBytes / QUOTA_BYTES;
+  assert.ok(ratio > 0.68 && ratio < 0.77, `${ratio}`);
+  assert.ok(maintenance.auto.reclaimedBytes.value > 0.03 * QUOTA_BYTES);
 });
+
+for (const valueBytes of [1000, 10_000]) {
+  test(`history expires in steps that keep the file just below 80% (${valueBytes} bytes)`, () => {
+    const quotaBytes = 8 * QUOTA_BYTES;
+    const cluster = start(1, { quotaBackendBytes: quotaBytes });
+    const { backend } = cluster.member(1);
+    for (let round = 0; round < 120; round++) {
+      write(cluster, 0.1, 100_000 / valueBytes, valueBytes);
+      cluster.world.runFor(20_000);
+      assert.ok(backend.sizeBytes < 0.8 * quotaBytes, `a file of ${backend.sizeBytes} bytes`);
+      assert.ok(round < 65 || backend.sizeInUseBytes > 0.69 * quotaBytes, "too much has expired");
+    }
+  });
+}
+
+test("a mass delete at 56% of the quota stays revertible", () => {
+  const cluster = start(1);
+  const member = cluster.member(1);
+  write(cluster, 0.56, Infinity);
+  cluster.delete(member, "/k/", "/k0");
+  write(cluster, 0.01);
+  cluster.world.runFor(60 * MINUTE_MS);
+  assert.equal(member.mvcc.compactRevision, -1);
+});
+
+for (const role of ["leader", "follower"]) {
+  test(`a ${role}'s full disk costs no history while the others have space`, (context) => {
+    useSmallReserve(context);
+    const cluster = start(3, { quotaBackendBytes: 100 * QUOTA_BYTES });
+    write(cluster, 2);
+    cluster.diskOf(role === "leader" ? 1 : 3).fill();
+    cluster.world.runFor(10 * MINUTE_MS);
+    assert.equal(cluster.member(1).mvcc.compactRevision, -1);
+    cluster.stop(2);
+    cluster.world.runFor(MINUTE_MS);
+    assert.ok(cluster.member(1).mvcc.compactRevision > 0, "the quorum now needs that member");
+  });
+}
 
 test("an unreachable peer delays the expiry by five minutes", () => {
   const cluster = start(3);
-  write(cluster, 0.7);
+  fillTo(cluster, 0.8);
   cluster.crash(3);
-  cluster.world.runFor(9 * MINUTE_MS);
+  cluster.world.runFor(8 * MINUTE_MS);
   assert.equal(cluster.member(1).mvcc.compactRevision, -1);
-  cluster.world.runFor(2 * MINUTE_MS);
-  assert.ok(cluster.member(1).mvcc.compactRevision > 70);
+  cluster.world.runFor(3 * MINUTE_MS);
+  assert.ok(cluster.member(1).mvcc.compactRevision > 0);
 });
 
 test("with an etcd peer, the pages in use stay below the quota", () => {
@@ -393,6 +446,7 @@ test("automatic shrinking keeps disk space in reserve, and a client's defrag rel
   const cluster = start(1);
   const { backend, defragmenter } = cluster.member(1);
   write(cluster, 0.7);
+  compactAll(cluster);
   cluster.world.runFor(12 * MINUTE_MS);
   assert.ok(backend.sizeBytes < 100_000 && backend.reserveBytes >= MIN_RESERVE_BYTES);
   defragmenter.request(assert.ifError);
@@ -422,6 +476,7 @@ test("a defragmentation that has no effect is retried with exponential backoff",
   const cluster = start(1);
   cluster.member(1).backend.defragment = (done) => done(null);
   write(cluster, 0.7);
+  compactAll(cluster);
   cluster.world.runFor(60 * MINUTE_MS);
   const { length } = resultsOf(cluster).filter((result) => result === "defragment done");
   assert.ok(length >= 5 && length <= 9, `${length}`);
@@ -448,7 +503,7 @@ test("observe mode only logs, and off mode does nothing", () => {
     ["off", []],
   ] as const) {
     const cluster = start(1, { autoMaintenance });
-    write(cluster, 0.55);
+    fillTo(cluster, 0.79);
     cluster.world.runFor(20 * MINUTE_MS);
     assert.deepEqual(resultsOf(cluster), expected);
     assert.equal(cluster.member(1).mvcc.compactRevision, -1);
@@ -495,6 +550,8 @@ test("a repack that a full disk has prevented is done once there is space", () =
   cluster.diskOf(1).availableBytes = 200e6;
   for (let at = 0; at < 1000; at++)
     cluster.put(member, at % 3 ? `/k/${at}` : "hot", "v".repeat(850));
+  cluster.world.runFor(1000);
+  compactAll(cluster);
   cluster.world.runFor(7 * MINUTE_MS);
   const { sizeBytes } = member.backend;
   cluster.diskOf(1).availableBytes = Infinity;

@@ -32,7 +32,7 @@ import {
   waitFor,
 } from "../../io/task.ts";
 import type { CompactionJob } from "../../state/mvcc/compaction.ts";
-import { findHistoryCut } from "../../state/mvcc/history-size.ts";
+import { findHistoryCut, type HistoryCut } from "../../state/mvcc/history-size.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -48,6 +48,7 @@ import type { Defragmenter } from "./defragmenter.ts";
 import type { NeededHistory } from "./needed-history.ts";
 import {
   bytesToEvict,
+  bytesToExpire,
   HISTORY_WINDOW_MS,
   type HistoryNeeds,
   type PolicyInputs,
@@ -270,23 +271,23 @@ export class AutoMaintenance {
 
   /** Returns "skipped" if another member or a client objects to the action, or has done it. */
   *#perform({ name, timing }: Rule): Task<"done" | "skipped"> {
-    const { clock, state, budget, defragmenter, spaceAlarm, policyInputs } = this.#deps;
+    const { state, budget, defragmenter, spaceAlarm, policyInputs } = this.#deps;
+    const { compactRevision } = state.mvcc;
     switch (name) {
       case "expire": {
+        const bytes = bytesToExpire(policyInputs());
         const needs = yield* this.#queryNeeds(timing.peerTimeoutMs);
-        return needs.isComplete ? yield* this.#compact(needs.revision) : "skipped";
+        const cut = needs.isComplete ? yield* this.#findCut(bytes) : undefined;
+        if (cut === undefined || state.mvcc.compactRevision !== compactRevision) return "skipped";
+        return yield* this.#compact(Math.min(cut.revision, needs.revision));
       }
       case "evict": {
-        const { compactRevision } = state.mvcc;
-        const steps = findHistoryCut(state.mvcc, bytesToEvict(policyInputs()));
-        const label = { operation: "history measurement", peer: null };
-        const cut = yield* runJob(clock.jobs.internal, steps, label);
+        const cut = yield* this.#findCut(bytesToEvict(policyInputs()));
         const needs = yield* this.#queryNeeds(timing.peerTimeoutMs);
         if (cut === undefined || state.mvcc.compactRevision !== compactRevision) return "skipped";
         // A single revision can make up most of the history.
         const isTooDeep = cut.freedBytes > state.mvcc.spaceUsage.historyBytes / 2;
-        const isNeeded = !needs.isComplete || needs.revision < cut.revision;
-        if (isTooDeep && isNeeded && budget.tryExtend()) return "skipped";
+        if (isTooDeep && budget.tryExtend()) return "skipped";
         return yield* this.#compact(revisionToEvict(cut, needs));
       }
       case "shrink":
@@ -296,6 +297,12 @@ export class AutoMaintenance {
       case "disarm":
         return (yield* spaceAlarm.disarmObsolete(timing.peerTimeoutMs)) ? "done" : "skipped";
     }
+  }
+
+  #findCut(bytes: number): Task<HistoryCut | undefined> {
+    const { clock, state } = this.#deps;
+    const label = { operation: "history measurement", peer: null };
+    return runJob(clock.jobs.internal, findHistoryCut(state.mvcc, bytes), label);
   }
 
   *#queryNeeds(timeoutMs: number): Task<HistoryNeeds> {

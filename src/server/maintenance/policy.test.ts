@@ -1,6 +1,12 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { bytesToEvict, type PolicyInputs, RULES, revisionToEvict } from "./policy.ts";
+import {
+  bytesToEvict,
+  bytesToExpire,
+  type PolicyInputs,
+  RULES,
+  revisionToEvict,
+} from "./policy.ts";
 
 /** Sizes are percentages of the quota. By default, the file has no waste. */
 function inputsOf(given: Partial<PolicyInputs>): PolicyInputs {
@@ -25,12 +31,13 @@ function inputsOf(given: Partial<PolicyInputs>): PolicyInputs {
 }
 
 const CASES: [string, Partial<PolicyInputs>, string][] = [
-  ["below half of the quota", { historyBytes: 39 }, ""],
-  ["at half of the quota", { historyBytes: 40 }, "expire"],
+  ["a mass delete at 56% of the quota", { liveBytes: 0, historyBytes: 58, inUseBytes: 66 }, ""],
+  ["just below 77% of the quota", { historyBytes: 66.9 }, ""],
+  ["at 77% of the quota", { historyBytes: 67 }, "expire"],
   ["all history is needed", { historyBytes: 70, hasExpiredHistory: () => false }, ""],
-  ["hardly any history", { liveBytes: 60, historyBytes: 1 }, ""],
+  ["hardly any history", { liveBytes: 78, historyBytes: 1 }, ""],
   ["history that fills its pages poorly", { historyBytes: 32, inUseBytes: 82 }, "expire"],
-  ["half of the disk", { historyBytes: 6, budget: { kind: "disk", maxBytes: 20 } }, "expire"],
+  ["most of a disk budget", { historyBytes: 17, budget: { kind: "disk", maxBytes: 20 } }, ""],
   ["just below 90% of the budget", { historyBytes: 80.9 }, "expire"],
   ["at 90% of the budget", { historyBytes: 81 }, "evict"],
   ["just below the budget, on a follower", { historyBytes: 89.9, role: "follower" }, ""],
@@ -47,6 +54,9 @@ const CASES: [string, Partial<PolicyInputs>, string][] = [
   ["free pages that writes will refill", { fileBytes: 30, refillBytes: 15 }, ""],
   ["free pages on a full disk", { fileBytes: 12, refillBytes: 15, mustShrink: true }, "shrink"],
   ["a file near the quota", { liveBytes: 70, fileBytes: 81 }, "shrink"],
+  ["a file above 80% with few free pages", { historyBytes: 66, fileBytes: 80 }, "shrink"],
+  ["the same under light writes", { historyBytes: 66, fileBytes: 85, refillBytes: 20 }, "shrink"],
+  ["the same under heavy writes", { historyBytes: 66, fileBytes: 85, refillBytes: 70 }, ""],
   ["a file barely above the quota", { liveBytes: 98, fileBytes: 101 }, "shrink,repack"],
   ["some fragmentation", { inUseBytes: 14, fragmentedBytes: 4 }, ""],
   ["much fragmentation", { inUseBytes: 20, fragmentedBytes: 10 }, "repack"],
@@ -73,20 +83,25 @@ test("a reserve that cannot be refilled makes the file shrink for 0.8 MiB, even 
   }
 });
 
+test("a step of expiry frees the pages above 72% of the quota", () => {
+  assert.equal(Math.round(bytesToExpire(inputsOf({ historyBytes: 67 }))), 5);
+  assert.equal(Math.round(bytesToExpire(inputsOf({ historyBytes: 30, inUseBytes: 81 }))), 4);
+});
+
 test("an eviction takes a third of the history, and never more than half", () => {
   assert.equal(bytesToEvict(inputsOf({ historyBytes: 81 })), 27);
   assert.equal(bytesToEvict(inputsOf({ historyBytes: 400 })), 200);
 });
 
-test("an eviction spares clients if it can, and goes further only if nobody needs the history", () => {
-  const choose = (revision: number, watched: number, isComplete = true): number =>
+test("an eviction spares clients if it can, and never goes further than it must", () => {
+  const choose = (revision: number, watched: number): number =>
     revisionToEvict(
       { minRevision: 20, revision: 50, freedBytes: 1 },
-      { revision, watched, isComplete },
+      { revision, watched, isComplete: true },
     );
   assert.deepEqual(
     [choose(30, 40), choose(10, 40), choose(10, 10), choose(10, 90)],
     [30, 40, 50, 50],
   );
-  assert.deepEqual([choose(80, 90), choose(80, 90, false)], [80, 50]);
+  assert.equal(choose(80, 90), 50);
 });

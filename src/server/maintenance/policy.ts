@@ -1,7 +1,7 @@
 // The auto-maintenance policy: pure functions from measurements to actions. It is derived from the
 // guarantee in docs/guides/database-space.md, which test/simulation/space/ checks.
 //
-//   expire    Above half of the quota or a tighter budget, compact history that no client needs.
+//   expire    Just below etcd's 80% alerts, compact a step of the history that no client needs.
 //   evict     Near the tightest budget, compact up to half of the history, needed or not.
 //   shrink    Truncate the file's free pages, unless writes would soon refill them.
 //   repack    If that is not enough, also merge the pages that compactions have left partly empty.
@@ -20,8 +20,13 @@ import type { HistoryBudget } from "../admission/space-budget.ts";
  * list, start a watch, or reconnect. Kubernetes keeps as much.
  */
 export const HISTORY_WINDOW_MS: number = 5 * 60_000;
-/** Below this fraction of the budget, all history stays readable, as with etcd's defaults. */
-const EXPIRY_WATERMARK = 0.5;
+/**
+ * History expires once the pages in use take this fraction of the quota. Until then, it is what
+ * makes a mistake revertible. The gap to `FILE_WATERMARK` covers the writes between two checks.
+ */
+const EXPIRY_WATERMARK = 0.77;
+/** The fraction of the quota that the pages in use take after a step of expiry. */
+const EXPIRY_TARGET = 0.72;
 /**
  * The fraction of its budget at which the leader evicts history. A follower waits until its own is
  * full, so it acts only if it has less space than the leader, or if the leader runs etcd.
@@ -101,8 +106,8 @@ export const RULES: readonly Rule[] = [
     action: "compact",
     evaluate: reasonToExpire,
     timing: ROUTINE,
-    // Under steady writes, it would otherwise run again immediately, for little gain.
-    restMs: HISTORY_WINDOW_MS,
+    // While clients need most of the history, it would otherwise keep running, for little gain.
+    restMs: ROUTINE.minRetryMs,
   },
   {
     name: "shrink",
@@ -144,20 +149,20 @@ function reasonToEvict(inputs: PolicyInputs): string | undefined {
 }
 
 function reasonToExpire(inputs: PolicyInputs): string | undefined {
-  const { liveBytes, historyBytes, budget, quotaBytes, inUseBytes } = inputs;
+  const { historyBytes, budget, quotaBytes, inUseBytes } = inputs;
   if (inputs.role !== "leader" || !inputs.canCompact || reasonToEvict(inputs)) return undefined;
-  const limitBytes =
-    budget.kind === "quota" ? quotaBytes : Math.min(quotaBytes, liveBytes + budget.maxBytes);
-  const isHigh =
-    liveBytes + historyBytes >= EXPIRY_WATERMARK * limitBytes ||
-    inUseBytes >= FILE_WATERMARK * quotaBytes;
+  const isHigh = inUseBytes >= EXPIRY_WATERMARK * quotaBytes;
   const isWorthwhile = historyBytes >= MIN_GAIN * Math.min(quotaBytes, budget.maxBytes);
   if (!isHigh || !isWorthwhile || !inputs.hasExpiredHistory()) return undefined;
-  return `${humanSize(liveBytes + historyBytes)} of ${humanSize(limitBytes)} is in use`;
+  return `${humanSize(inUseBytes)} of the quota of ${humanSize(quotaBytes)} is in use`;
 }
 
 function reasonToShrink(inputs: PolicyInputs): string | undefined {
-  const { fileBytes, inUseBytes } = inputs;
+  const { fileBytes, inUseBytes, historyBytes, refillBytes, quotaBytes } = inputs;
+  // If the history that clients need fits below the watermark, expiry keeps writes from refilling.
+  const peakBytes = Math.max(inUseBytes, inUseBytes - historyBytes + refillBytes);
+  if (fileBytes >= FILE_WATERMARK * quotaBytes && peakBytes < EXPIRY_WATERMARK * quotaBytes)
+    return `the file takes ${percent(fileBytes / quotaBytes)} of the quota, and needs less`;
   if (refillsReserve(inputs, fileBytes - inUseBytes))
     return `the disk is full, and ${humanSize(fileBytes - inUseBytes)} of the file is free`;
   return reasonToDefragment(inputs, inUseBytes, "free");
@@ -198,6 +203,12 @@ function reasonToDefragment(
   return `${percent(1 - minBytes / fileBytes)} of the file is ${waste}`;
 }
 
+/** Returns how much history a step of expiry should free, as the size of records. */
+export function bytesToExpire(inputs: PolicyInputs): number {
+  const { liveBytes, historyBytes, inUseBytes, quotaBytes } = inputs;
+  return (liveBytes + historyBytes) * (1 - (EXPIRY_TARGET * quotaBytes) / inUseBytes);
+}
+
 /** Returns how much history an eviction should free. If that is too little, another one follows. */
 export function bytesToEvict({ historyBytes, budget }: PolicyInputs): number {
   return Math.min(historyBytes / 2, historyBytes - EVICTION_TARGET * budget.maxBytes);
@@ -215,7 +226,6 @@ export interface HistoryNeeds {
 
 /** Returns the revision of an eviction. It spares clients if it can still free a useful amount. */
 export function revisionToEvict(cut: HistoryCut, needs: HistoryNeeds): number {
-  if (needs.isComplete && needs.revision >= cut.revision) return needs.revision;
   const spared = [needs.revision, needs.watched].find((needed) => needed >= cut.minRevision);
   return Math.min(cut.revision, spared ?? Infinity);
 }

@@ -105,7 +105,7 @@ test("auto-maintenance and an operator's cron job do not interfere", () => {
   const results: string[] = [];
   for (let hour = 0; hour < 24; hour++) {
     for (let quarter = 0; quarter < 4; quarter++) {
-      fill(cluster, member, 150);
+      fill(cluster, member, 190);
       cluster.world.runFor(HOUR_MS / 4);
     }
     const body = encodeCompactionRequest({ revision: member.status.revision });

@@ -76,11 +76,8 @@ test("at 80% of the quota, a returned revision stays readable on every member fo
   }
   cluster.world.runFor(15 * MINUTE_MS);
   for (const member of cluster.running) {
-    assert.ok(
-      member.mvcc.compactRevision >= returned[0]!.revision,
-      "the revision was never compacted",
-    );
-    assert.ok(usageOf(member) < 0.5);
+    assert.equal(rangeErrorAt(member, returned[0]!.revision), undefined, "it is not the oldest");
+    assert.ok(usageOf(member) < 0.77, "no history has expired");
   }
   assert.deepEqual(cluster.failures, []);
 });

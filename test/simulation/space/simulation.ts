@@ -100,7 +100,7 @@ const EXEMPTIONS = [
   "a follower cannot store a snapshot on a volume that a retention has filled",
   "a write is lost with a member that exits",
   "a write is rejected because no quorum has disk space",
-  "needed history is compacted while a disk is full",
+  "history is compacted because a full disk is part of every quorum",
 ] as const;
 type Exemption = (typeof EXEMPTIONS)[number];
 
@@ -142,7 +142,7 @@ export interface SpacePlan {
   readonly memoryFactor: number;
   readonly pauseMs: number;
   readonly hasFaults: boolean;
-  /** The last member's disk: too small for the default quota, or always nearly full. */
+  /** All disks are too small for the default quota, or the last member's is always nearly full. */
   readonly disk: "ample" | "small" | "low";
   /** The members whose disks another program fills for a while, and the space that it leaves. */
   readonly filledMembers: readonly number[];
@@ -275,10 +275,8 @@ class SpaceSimulation {
     const disk = cluster.diskOf(plan.size);
     if (plan.disk === "low") disk.availableBytes = 3 * SEGMENT_BYTES;
     if (plan.disk !== "small") return;
-    // The guide requires equal volumes if a member has to store the history that its peers keep,
-    // which is after an outage or with a retention.
-    const needsEqualVolumes = plan.hasFaults || plan.retention !== undefined;
-    for (const { machine } of needsEqualVolumes ? cluster.nodes : cluster.nodes.slice(-1)) {
+    // The guide requires equal volumes, because a member has to store the history of its peers.
+    for (const { machine } of cluster.nodes) {
       machine.disk.capacityBytes = MIN_VOLUME_BYTES + 5 * plan.liveRatio * QUOTA_BYTES;
     }
     cluster.onFatal = (at, error) => {
@@ -720,7 +718,7 @@ class SpaceSimulation {
     if (this.#filled.length > 0 && this.#hasQuorumSpace)
       this.#quorumHadSpaceAtMs = this.#cluster.world.nowMs;
     if (compactRevision <= ledger.compactRevision) return;
-    if (this.#isNeeded(compactRevision)) this.#checkEviction(compactRevision);
+    if (!this.#isBeyondRetention(compactRevision)) this.#checkCompaction(compactRevision);
     ledger.compact(compactRevision);
   }
 
@@ -737,7 +735,7 @@ class SpaceSimulation {
 
   /** Reports whether a compaction to `revision` takes history that is recent, retained or read. */
   #isNeeded(revision: number): boolean {
-    if (this.#plan.retention !== undefined) return !this.#isBeyondRetention(revision);
+    if (this.#plan.retention !== undefined) return true;
     const { running, world } = this.#cluster;
     const isRead = this.#reads.some(
       (read) =>
@@ -749,24 +747,37 @@ class SpaceSimulation {
     return isRead || this.#ageMs(revision) < WINDOW_MS;
   }
 
-  #checkEviction(revision: number): void {
+  /** Checks a compaction that no retention flag has asked for. */
+  #checkCompaction(revision: number): void {
     const ledger = this.#ledger;
     const { liveBytes, historyBytes } = ledger;
     const describe = (): string =>
       `${ledger.freedBy(revision)} of ${historyBytes} bytes of history, with ${liveBytes} live`;
+    const { running, size } = this.#cluster;
+    const { quotaBytes } = running[0]!.state.quota;
+    const isNeeded = this.#isNeeded(revision);
+    const inUseRatio = Math.max(...this.#peakInUseBytes) / quotaBytes;
+    const expirableBytes = isNeeded ? 0 : (inUseRatio - 0.7) * quotaBytes;
     // A single revision cannot be split.
-    require(ledger.freedBy(revision - 1) <=
-      0.55 * historyBytes, "4: at most half is given up", describe);
+    const isStep = ledger.freedBy(revision - 1) <= Math.max(0.55 * historyBytes, expirableBytes);
+    require(isStep, "4: history is given up in steps", describe);
     // Two members can decide at the same time, and the second then sees less than it had measured.
     const { historyMemoryBytes } = ledger;
     const peakBytes = Math.max(historyBytes, ...this.#peakBytes);
+    const { disk, hasFaults } = this.#plan;
+    // One member's disk counts only if the quorum can depend on it.
+    const isDiskShort = disk === "small" || (disk === "low" && (size === 1 || hasFaults));
     const isFull =
-      Math.max(...this.#peakInUseBytes) >= 0.8 * this.#cluster.running[0]!.state.quota.quotaBytes ||
-      (this.#plan.disk !== "ample" && peakBytes >= 0.4 * SEGMENT_BYTES) ||
+      inUseRatio >= (isNeeded ? 0.8 : 0.75) ||
+      (isDiskShort && peakBytes >= 0.4 * SEGMENT_BYTES) ||
       Math.max(historyMemoryBytes, ...this.#peakMemoryBytes) >= 0.02 * this.#memoryLimitBytes;
     const isAllowed =
-      isFull || excuse("needed history is compacted while a disk is full", this.#filled.length > 0);
-    require(isAllowed, "4, 5: needed history is kept while it fits", describe);
+      isFull ||
+      excuse(
+        "history is compacted because a full disk is part of every quorum",
+        this.#filled.length > size / 2,
+      );
+    require(isAllowed, "4, 5: history is kept while it fits", describe);
     this.#peakMemoryBytes = [this.#peakMemoryBytes[1], historyMemoryBytes];
     this.#peakBytes = [this.#peakBytes[1], historyBytes];
     this.#peakInUseBytes = [this.#peakInUseBytes[1], 0];
@@ -787,7 +798,7 @@ class SpaceSimulation {
       const isSmall = backend.sizeBytes <= Math.min(maxBytes, mustFit ? quotaBytes : Infinity);
       return isSmall && state.mvcc.spaceUsage.recordBytes === usedBytes;
     };
-    // Idle time is the most expensive part of a run, so only some wait for all history to expire.
+    // Idle time is the most expensive part of a run, so only some wait for history to expire.
     if (this.#random.oneIn(cluster.size ** 2)) cluster.world.runFor(WINDOW_MS + 20_000);
     for (let ms = 0; !cluster.running.every(isAtRest); ms += 10_000) {
       require(ms < REST_MS, "6: the file follows the data", () => {

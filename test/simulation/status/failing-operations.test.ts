@@ -124,7 +124,7 @@ test("auto-maintenance cannot defragment", (t) => {
     size: 1,
     options: autoMaintenanceOptions(/* quotaBackendBytes */ 4e6),
   });
-  for (let n = 0; n < 30; n++) cluster.put(cluster.member(1), `key${n}`, "v".repeat(100_000));
+  for (let n = 0; n < 32; n++) cluster.put(cluster.member(1), `key${n}`, "v".repeat(100_000));
   assert.ok(cluster.awaitResponses());
   cluster.delete(cluster.member(1), "a", "z");
   cluster.world.runFor(30 * 60_000);
