@@ -459,7 +459,8 @@ async function certificateLogin(browser: Browser): Promise<void> {
   const cluster = await ProcessCluster.start(directory, [OUR_ETCD], { tls, flags: ["--cors=*"] });
   const attacker = createServer((_, response) => response.end("attacker")).listen(0, "127.0.0.1");
   try {
-    const { client, endpoint } = cluster.members[0]!;
+    const member = cluster.members[0]!;
+    const { client, endpoint } = member;
     for (const name of ["root", CLIENT_NAME]) {
       await client.auth.userAdd({ name, options: { noPassword: true } });
       await client.auth.userGrantRole({ user: name, role: "root" });
@@ -474,9 +475,9 @@ async function certificateLogin(browser: Browser): Promise<void> {
     await page.getByText("--console-cert-login").waitFor();
     await checkAccessibility(page);
     await page.goto("about:blank");
-    await cluster.members[0]!.stop("SIGTERM");
-    cluster.members[0]!.start(["--console-cert-login"]);
-    await eventually(() => client.kv.range({ key: Buffer.from("x") }));
+    await member.stop("SIGTERM");
+    member.start(["--console-cert-login"]);
+    await eventually(() => member.client.kv.range({ key: Buffer.from("x") }));
     await page.goto(`${endpoint}/console#/events`);
     await page.getByText("Member started").waitFor();
     await page.getByText("Switch user (root)").click();
@@ -492,7 +493,7 @@ async function certificateLogin(browser: Browser): Promise<void> {
     await page.getByText("The value is empty.").waitFor();
 
     const revision = async () =>
-      (await client.kv.range({ key: Buffer.from("x") })).header!.revision;
+      (await member.client.kv.range({ key: Buffer.from("x") })).header!.revision;
     const before = await revision();
     const { port } = attacker.address() as AddressInfo;
     // The first origin is same-site, and the second is cross-site.

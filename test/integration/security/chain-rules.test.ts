@@ -4,13 +4,14 @@
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { once } from "node:events";
-import { createServer as createHttpsServer } from "node:https";
+import { createServer as createHttpsServer, get } from "node:https";
 import { type AddressInfo, createServer } from "node:net";
 import type { Writable } from "node:stream";
 import { type TestContext, test } from "node:test";
 import { connect } from "node:tls";
 import { promisify } from "node:util";
 import { silentLogger } from "../../../src/base/log.ts";
+import { S3Agent, s3Trust } from "../../../src/daemon/backup/s3-agent.ts";
 import { NodeClock } from "../../../src/io/node-clock.ts";
 import { connectSocket } from "../../../src/net/connect.ts";
 import { dialTls } from "../../../src/net/grpc/client-tls.ts";
@@ -146,6 +147,10 @@ async function assertVerdict(t: TestContext, leaf: PemPair, ca: string, verdict:
   );
   const toPeer = connectSocket(target, { tls: () => peer.clientOptions(target.host) });
   assert.match(await verdictOf(toPeer), verdict, "a peer");
+
+  const agent = new S3Agent("https:", s3Trust([Buffer.from(ca)]));
+  const request = get({ ...target, agent, headers: { connection: "close" } });
+  assert.match(await verdictOf(request, "response"), verdict, "S3");
 }
 
 function issueChain(extensions: readonly string[]): PemPair[] {
