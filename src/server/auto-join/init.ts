@@ -16,7 +16,7 @@ import type { MemberOptions } from "../options.ts";
 import { foundersOf, type ProbeResults, probeAll } from "./founders.ts";
 import { JoinChannel, JoinRejection, JoinStatus, RETRY_MS } from "./protocol.ts";
 
-export interface InitOptions extends Pick<MemberOptions, "initialCluster"> {
+interface InitOptions extends Pick<MemberOptions, "initialCluster"> {
   /** Undefined if peer TLS alone authenticates the requests. */
   readonly secret: string | undefined;
   readonly timeoutMs: number;
