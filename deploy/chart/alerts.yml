@@ -463,6 +463,13 @@ groups:
         annotations:
           summary: "{{ with $labels.member }}{{ . }}: {{ end }}Backups have disappeared from the destination in the last hour."
           runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdBackupTimelineClosed
+        expr: job:quorate_problems:max{code="backup-timeline-closed", severity="info"}
+        for: 1m
+        labels: { severity: info }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}In the last hour, a clone or an older state of a member has used its backup destination."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
       - alert: EtcdConfigDrift
         expr: job:quorate_problems:max{code="config-drift", severity="info"}
         for: 1m

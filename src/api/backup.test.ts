@@ -62,7 +62,10 @@ test("requested backups do not displace the scheduled ones", () => {
     requestBackup(cluster, member);
     cluster.world.runFor(2000);
   }
-  const names = cluster.world.machine(1n).disk.list("/backups");
+  const names = cluster.world
+    .machine(1n)
+    .disk.list("/backups")
+    .filter((name) => !name.startsWith("."));
   assert.deepEqual([names.length, names[0]], [3, scheduled]);
 });
 

@@ -24,7 +24,6 @@ import type { Member } from "../server/member/member.ts";
 import { idText } from "../state/members.ts";
 import { memberPaths } from "../storage/data-dir.ts";
 import type { HttpHandler } from "../wire/rpc.ts";
-import { identifyFile } from "./backup/file-identity.ts";
 import { measureFilesIn } from "./backup/measure-files.ts";
 import { WorkerStore } from "./backup/worker-store.ts";
 import {
@@ -169,7 +168,6 @@ export class RunningMember {
       measureBackups:
         this.#backupStore?.measure.bind(this.#backupStore) ??
         (backup && measureFilesIn(backup.directory)),
-      identifyFile,
       listDirectory: (path, done) =>
         readdir(path, (error, names) => done(error?.code === "ENOENT" ? [] : (error ?? names))),
       hasher: (hasher ??= new BcryptHasher(loadNativeBcrypt.bind(null, config.dataDir))),

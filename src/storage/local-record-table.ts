@@ -97,20 +97,12 @@ interface StoredProvenance {
   readonly isLost: boolean;
 }
 
-/** In decimal. `createdNs` is "" if the time of creation is not known. */
-export interface FileIdentity {
-  readonly inode: string;
-  readonly createdNs: string;
-}
-
 interface StoredTimelineClaim {
   readonly timeline: string;
   /** The names of the latest claims that this data directory has made, oldest first. */
   readonly claims?: readonly string[];
   /** Set once another writer has been seen in this timeline. */
   readonly isClosed?: true;
-  readonly directory?: FileIdentity | undefined;
-  readonly archiveNumber?: number;
 }
 
 export type AbstentionReason = "unasked" | "wiped";
@@ -136,7 +128,6 @@ export const Records: {
   readonly timeline: LocalRecord<string>;
   readonly timelineClaim: LocalRecord<StoredTimelineClaim>;
   readonly lastBackup: LocalRecord<string>;
-  readonly backupSizes: LocalRecord<readonly (readonly [name: string, sizeBytes: number])[]>;
 } = {
   join: {
     fileName: "quorate-join",
@@ -288,13 +279,6 @@ export const Records: {
     description: "[The last backup that was taken from this database](backup.md)",
     belongsTo: "database",
     ifCorrupted: { action: "discard", effect: "the member takes a new full backup" },
-  },
-  backupSizes: {
-    fileName: "quorate-backup-sizes",
-    version: 1,
-    description: "[The sizes of the full backups that the member has stored](backup.md)",
-    belongsTo: "directory",
-    ifCorrupted: { action: "discard", effect: "the existing backups are listed as unchecked" },
   },
 };
 

@@ -175,10 +175,12 @@ export function settingDifferences(members: readonly MemberHealth[]): string[] {
 }
 
 /** Returns "9s ago, revision 21, 20 keys" for the last good backup, or "none yet". */
-export function backupText({ ageMs, revision, keyCount, uncheckedMs }: BackupHealth): string {
+export function backupText(backup: BackupHealth): string {
+  const { ageMs, revision, keyCount, recipients, uncheckedMs } = backup;
   if (ageMs < 0) return "none yet";
   const doubt = uncheckedMs > 0 ? ` (last seen ${shortDurationText(uncheckedMs)} ago)` : "";
-  return `${shortDurationText(ageMs)} ago, revision ${revision}, ${countOf(keyCount, "key")}${doubt}`;
+  const encryption = recipients === "" ? "" : `, encrypted for ${printable(recipients)}`;
+  return `${shortDurationText(ageMs)} ago, revision ${revision}, ${countOf(keyCount, "key")}${encryption}${doubt}`;
 }
 
 /**

@@ -533,7 +533,7 @@ export function usageMetrics(member: Member): Metric[] {
   const { backups, archiver, rateLimiter, maintenance } = member;
   return [
     ...(backups === undefined ? [] : backupMetrics(backups)),
-    ...(archiver === undefined ? [] : archiveMetrics(archiver)),
+    ...(archiver === undefined ? [] : archiveMetrics(backups!, archiver)),
     ...gauges({
       quorate_prefix_live_bytes: [
         "Size of the latest revisions of the keys under a prefix.",
@@ -760,16 +760,20 @@ function jobMetrics({ clock }: Member): Metric[] {
   ];
 }
 
+function ageSeconds({ ageMs }: { readonly ageMs: number }): number {
+  return ageMs < 0 ? Number.NaN : ageMs / 1000;
+}
+
 function backupMetrics(backups: Backups): Metric[] {
   return [
     ...gauges({
       quorate_backup_age_seconds: [
         "Age of the newest verified backup; NaN if there is none.",
-        () => backups.ageSeconds,
+        () => ageSeconds(backups.health()),
       ],
       quorate_backup_unchecked_seconds: [
         "Time since the newest backup was last seen, if the destination cannot be listed; otherwise 0.",
-        () => backups.uncheckedMs / 1000,
+        () => backups.health().uncheckedMs / 1000,
       ],
       quorate_backup_revision: [
         "Revision of the newest verified backup.",
@@ -780,8 +784,8 @@ function backupMetrics(backups: Backups): Metric[] {
         () => backups.latest?.keyCount ?? Number.NaN,
       ],
       quorate_backup_size_bytes: [
-        "Size of the newest verified backup after compression; NaN if the member has taken no backup since it started.",
-        () => backups.latestBytes,
+        "Size of the newest verified backup after compression; NaN if it is unknown.",
+        () => backups.latest?.sizeBytes ?? Number.NaN,
       ],
     }),
     ...counters({
@@ -790,15 +794,12 @@ function backupMetrics(backups: Backups): Metric[] {
   ];
 }
 
-function archiveMetrics(archiver: Archiver): Metric[] {
+function archiveMetrics(backups: Backups, archiver: Archiver): Metric[] {
   return [
     ...gauges({
       quorate_backup_continuous_age_seconds: [
         "Age of the latest point that continuous backup can restore; NaN if there is none since startup.",
-        () => {
-          const { ageMs } = archiver.health();
-          return ageMs < 0 ? Number.NaN : ageMs / 1000;
-        },
+        () => ageSeconds(backups.health().archive!),
       ],
       quorate_backup_continuous_queue_bytes: [
         "Size of the continuous backup files that are waiting to be uploaded.",

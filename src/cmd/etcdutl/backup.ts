@@ -13,16 +13,16 @@ import { withArchive } from "../../daemon/backup/open-archive.ts";
 import { removeQuietly } from "../../io/io.ts";
 import { isoTime } from "../../io/system-clock.ts";
 import {
+  closedText,
   describeEnd,
   formatRestorePoint,
   type RestoreTarget,
   readCatalog,
-  recoverableRanges,
   selectTimeline,
   type Timeline,
 } from "../../server/backup/archive-catalog.ts";
+import { findRestorable, type RestorableRange } from "../../server/backup/listing.ts";
 import { type RecoveryDeps, recover, verifyTimeline } from "../../server/backup/restore.ts";
-import { isAbsentOrEmpty } from "../../storage/backup/restore.ts";
 import { badArguments, Exit, ExitCode } from "../common/exit.ts";
 import { tableView, textView, type View } from "../common/printers.ts";
 import { ProgressLine } from "../common/progress-line.ts";
@@ -100,9 +100,9 @@ function defineArchiveFlags(flags: FlagSet) {
   };
 }
 
-function rangesView(timelines: readonly Timeline[]): View {
-  const ranges = timelines.flatMap((timeline) =>
-    recoverableRanges(timeline).map(({ firstBackup, toRevision, periods, memberIds }) => ({
+function rangesView(restorable: readonly RestorableRange[]): View {
+  const ranges = restorable.map(
+    ({ timeline, firstBackup, toRevision, periods, memberIds, recipients }) => ({
       timeline: timeline.id,
       clusterId: timeline.clusterId,
       fromRevision: firstBackup.revision,
@@ -111,7 +111,8 @@ function rangesView(timelines: readonly Timeline[]): View {
       fullBackupTime: isoTime(firstBackup.unixMs),
       periods: periods.map(({ fromMs, toMs }) => ({ from: isoTime(fromMs), to: isoTime(toMs) })),
       memberIds,
-    })),
+      recipients,
+    }),
   );
   // Each restorable range of revisions gets one table row for each time period that --to-time can
   // select. If a range has none, it gets one row with the time of its full backup.
@@ -121,11 +122,19 @@ function rangesView(timelines: readonly Timeline[]): View {
     const revisions = `${fromRevision}-${toRevision}`;
     return times.map(({ from, to }, at) =>
       at === 0
-        ? [timeline, clusterId, revisions, from, to, `${memberIds.length}`]
-        : ["", "", "", from, to, ""],
+        ? [
+            timeline,
+            clusterId,
+            revisions,
+            from,
+            to,
+            `${memberIds.length}`,
+            range.recipients || "none",
+          ]
+        : ["", "", "", from, to, "", ""],
     );
   });
-  const headers = ["timeline", "cluster ID", "revisions", "from", "to", "members"];
+  const headers = ["timeline", "cluster ID", "revisions", "from", "to", "members", "key"];
   return {
     ...tableView((table) => [table(headers, rows)]),
     json: () => [`${JSON.stringify({ ranges })}\n`],
@@ -133,12 +142,12 @@ function rangesView(timelines: readonly Timeline[]): View {
 }
 
 export const listCommand: CommandBody<UtlSession> = {
-  long: `Lists the revisions and times that can be restored. The command reads only names, so it needs no
-decryption key. To find corrupted files, use "backup verify".
+  long: `Lists the revisions and times that can be restored. The command reads only names and sizes, so it
+needs no decryption key. To check the content of the files, use "backup verify".
 
 Each row is a range of restorable revisions. If a row shows no end time, --to-time cannot select a
 point in that range, so use --to-revision. MEMBERS counts the members whose files are at this
-location.
+location. KEY shows the end of each public key whose private key restores the range.
 
 A timeline is one history of a cluster. Every restore and recovery from quorum loss starts a new
 timeline, because revision numbers may repeat afterwards.
@@ -150,13 +159,19 @@ ${LOCATION_HELP}`,
     const { openDestination } = await import("../../daemon/backup/destination.ts");
     const source = await openDestination({ location });
     const timelines = await readCatalog(source, warnAboutFile.bind(null, session), {
-      trustsSummaries: false,
+      listedCount: Infinity,
     });
     if (timelines.length === 0) throw new Error("found no backups at this location");
-    session.show(rangesView(timelines));
-    for (const { id, backups } of timelines) {
-      if (backups.length > 0) continue;
-      session.deps.console.err(`Warning: timeline ${id} has segments but no full backup\n`);
+    const { backups, ranges } = await findRestorable(timelines, source.measure);
+    session.show(rangesView(ranges));
+    const warn = (text: string): void => session.deps.console.err(`Warning: ${text}\n`);
+    for (const { name, state } of backups) {
+      if (state === "corrupted") warn(`cannot use ${name}: it has been truncated or overwritten`);
+    }
+    for (const timeline of timelines) {
+      if (timeline.isClosed) warn(closedText(timeline));
+      if (timeline.backups.length === 0)
+        warn(`timeline ${timeline.id} has segments but no full backup`);
     }
   },
 };
@@ -244,10 +259,6 @@ ${LOCATION_HELP}`,
       const conflict = hasOutput && Object.values(dataDirFlags).find(({ changed }) => changed);
       if (conflict) throw badArguments(`--${conflict.name} cannot be used with --output`);
       if (hasOutput && disk.exists(output.value)) throw new Error(`${output.value} already exists`);
-      // Fail before the replay, which can take a long time.
-      if (!hasOutput && !isAbsentOrEmpty(disk, dataDirFlags.dataDir.value)) {
-        throw new Error(`data-dir "${dataDirFlags.dataDir.value}" not empty or could not be read`);
-      }
       const createDataDir = hasOutput
         ? undefined
         : await prepareRestore(session, dataDirFlags, { bumpsByDefault: true });

@@ -389,7 +389,7 @@ it("backup list ends a range at a gap inside a summarized directory", async (t) 
     return { timeline, chainStart: 0, term: 2, fromIndex, toIndex, revision: toIndex, ...times };
   };
   const base = { timeline, index: 10, checksum: 0 };
-  writeFileSync(`${root}/${backupName("c-1-", { unixMs, revision: 10, keyCount: 1, base })}`, "");
+  writeFileSync(`${root}/${backupName("c-1-", { unixMs, revision: 10, keyCount: 1, base })}`, "x");
   for (const number of [1, 2, 3]) {
     const first = 10 * number;
     const previous = number > 1 ? span(first - 10, first) : undefined;

@@ -13,7 +13,7 @@ import {
   Size,
   Table,
 } from "./components.tsx";
-import { useMemberQuery } from "./queries.ts";
+import { type MemberResult, useMemberQuery } from "./queries.ts";
 
 interface Backup {
   readonly name: string;
@@ -22,12 +22,14 @@ interface Backup {
   readonly size_bytes?: Int64;
   readonly state?: string;
   readonly verified_size_bytes?: Int64;
+  readonly recipients?: string;
 }
 
 interface Period {
   readonly timeline: string;
   readonly from_unix_ms: Int64;
   readonly to_unix_ms: Int64;
+  readonly recipients?: string;
 }
 
 interface BackupList {
@@ -41,10 +43,17 @@ const POLL_MS = 60_000;
 
 const time = (unixMs: Int64): string => formatTimestamp(toNumber(unixMs), Date.now());
 
+const KEY_COLUMN: Column<Backup | Period> = {
+  title: "Key",
+  class: "code wrap",
+  render: ({ recipients = "none" }) => recipients,
+};
+
 const PERIOD_COLUMNS: readonly Column<Period>[] = [
   { title: "Restorable from", class: "share", render: (row) => time(row.from_unix_ms) },
   { title: "To", class: "share", render: (row) => time(row.to_unix_ms) },
   { title: "Timeline", class: "code wrap", render: ({ timeline }) => timeline },
+  KEY_COLUMN,
 ];
 
 const BACKUP_COLUMNS: readonly Column<Backup>[] = [
@@ -57,6 +66,7 @@ const BACKUP_COLUMNS: readonly Column<Backup>[] = [
       state === undefined || toNumber(size_bytes) < 0 ? "–" : <Size bytes={toNumber(size_bytes)} />,
   },
   { title: "Revision", class: "number", render: ({ revision }) => toNumber(revision) },
+  KEY_COLUMN,
   { title: "File", class: "code wrap", render: ({ name }) => name },
 ];
 
@@ -91,15 +101,27 @@ export function BackupsPage({ health }: { readonly health: HealthReport }) {
         {(results) => (
           <>
             <MissingMembers results={results} />
-            {results.map(
-              ({ member, data }) =>
-                data && <Destination key={member} member={member} list={data} />,
-            )}
+            {byDestination(results).map(({ member, list }) => (
+              <Destination key={member} member={member} list={list} />
+            ))}
           </>
         )}
       </QueryResult>
     </>
   );
+}
+
+/** Members that share a destination list the same files, so they share a card. */
+function byDestination(results: readonly MemberResult<BackupList>[]) {
+  const cards: { member: string; readonly list: BackupList }[] = [];
+  const filesOf = ({ location, backups }: BackupList) => JSON.stringify([location, backups]);
+  for (const { member, data } of results) {
+    if (data === undefined) continue;
+    const card = data.backups && cards.find(({ list }) => filesOf(list) === filesOf(data));
+    if (card === undefined) cards.push({ member, list: data });
+    else card.member += `, ${member}`;
+  }
+  return cards;
 }
 
 function Destination({ member, list }: { readonly member: string; readonly list: BackupList }) {
@@ -117,7 +139,7 @@ function Destination({ member, list }: { readonly member: string; readonly list:
         label={`Restorable times of ${member}`}
         columns={PERIOD_COLUMNS}
         rows={periods}
-        rowKey={(row) => `${row.timeline} ${row.from_unix_ms}`}
+        rowKey={(row) => `${row.timeline} ${row.from_unix_ms} ${row.recipients}`}
         empty="No time between full backups can be restored. That needs --backup-continuous and an intact full backup."
       />
       <Table

@@ -32,26 +32,30 @@ export function useQuery<T>(method: string, body: object, intervalMs: number): Q
 
 /**
  * Polls an Admin method once per member, through the member that serves this page. The results are
- * in the order of `health.members`. The query as a whole fails only if the request for the serving
- * member (`health.reporter_id`) fails.
+ * in the order of `health.members`. The query as a whole fails only if no member has data, with the
+ * error of the serving member (`health.reporter_id`).
  */
 export function useMemberQuery<T>(
   health: HealthReport,
   { method, body, intervalMs }: { method: string; body?: object; intervalMs: number },
 ): Query<MemberResult<T>[]> {
-  const load = (abort: AbortSignal): Promise<MemberResult<T>[]> =>
-    Promise.all(
+  const load = async (abort: AbortSignal): Promise<MemberResult<T>[]> => {
+    let ownError: unknown;
+    const results = await Promise.all(
       (health.members ?? []).map(async (target): Promise<MemberResult<T>> => {
         const member = memberName(target);
         if (!target.reachable) return { member, data: undefined, error: "It is unreachable." };
         try {
           return { member, data: await call<T>(method, { ...body, member_id: target.id }, abort) };
         } catch (error) {
-          if (target.id === health.reporter_id) throw error;
+          if (target.id === health.reporter_id) ownError = error;
           return { member, data: undefined, error: (error as ApiError).message };
         }
       }),
     );
+    if (ownError !== undefined && results.every(({ data }) => data === undefined)) throw ownError;
+    return results;
+  };
   const id = JSON.stringify([method, body]);
   return usePolling(load, { id, intervalMs });
 }

@@ -18,8 +18,15 @@ import { KeyedMap, KeyedSet } from "../../base/keyed-map.ts";
 import { maxOf } from "../../base/lists.ts";
 import { printable } from "../../base/printable.ts";
 import { isoTime } from "../../io/system-clock.ts";
-import { ARCHIVE_DIRECTORY, parseDirectoryName, runsOf, summaryOf } from "./archive-layout.ts";
+import {
+  ARCHIVE_DIRECTORY,
+  forkIndexOf,
+  parseDirectoryName,
+  runsOf,
+  summaryOf,
+} from "./archive-layout.ts";
 import { type BackupFile, parseBackupName } from "./backup-files.ts";
+import { type Claim, closedName, parseClaims } from "./claims.ts";
 import { parseSegmentName, type SegmentInfo } from "./segment.ts";
 
 /** Read access to a destination. Files are decrypted as they are read. */
@@ -49,6 +56,13 @@ export interface FullBackup extends BackupFile {
 export interface Run extends SegmentInfo {
   readonly memberId: string;
   readonly directory: string;
+  /** The directory's number and key label. */
+  readonly number: number;
+  readonly key: string | undefined;
+  /**
+   * If set, the directory's segments beyond this index may be another writer's, and are ignored.
+   */
+  readonly forkIndex?: number;
 }
 
 export interface Segment extends Run {
@@ -66,6 +80,8 @@ export interface Timeline {
   readonly backups: FullBackup[];
   /** Sorted by `fromIndex`. */
   readonly runs: Run[];
+  /** True if it has had two writers (claims.ts), so that its last files may be either one's. */
+  readonly isClosed?: boolean;
 }
 
 interface Period {
@@ -100,13 +116,13 @@ const NAME_RESOLUTION_MS = 1000;
  * `onBadFile` for the first file that looks like a backup but has an unknown name format, because
  * such files may hold the newest data.
  *
- * A summary describes a directory as it was written. To see which files have been lost since, turn
- * off `trustsSummaries`, which costs one listing per directory.
+ * A summary describes a directory as it was written. To see which files have been lost since, set
+ * `listedCount` to the number of each member's newest directories that are worth a listing.
  */
 export async function readCatalog(
   source: Pick<ArchiveSource, "list">,
   onBadFile?: OnBadFile,
-  { trustsSummaries = true }: { readonly trustsSummaries?: boolean } = {},
+  { listedCount = 0 }: { readonly listedCount?: number } = {},
 ): Promise<Timeline[]> {
   const unrecognized: string[] = [];
   const timelines = new KeyedMap<string, Timeline>();
@@ -114,7 +130,10 @@ export async function readCatalog(
     if (!timelines.has(id)) timelines.set(id, { id, clusterId, backups: [], runs: [] });
     return timelines.get(id)!;
   };
-  for (const name of await source.list("")) {
+  const names = await source.list("");
+  const allClaims = parseClaims(names);
+  const forkIndexes = new KeyedMap<string, number>();
+  for (const name of names) {
     const [prefix = "", clusterId = "", memberId = ""] = OWNER_IDS.exec(name) ?? [];
     const file = prefix === "" ? undefined : parseBackupName(prefix, name);
     if (file === undefined) {
@@ -127,12 +146,25 @@ export async function readCatalog(
   for (const owner of await source.list(ARCHIVE_DIRECTORY)) {
     const [, clusterId, memberId = ""] = OWNER_IDS.exec(owner) ?? [];
     if (clusterId === undefined) continue;
-    const member = { memberId, root: `${ARCHIVE_DIRECTORY}/${owner}`, trustsSummaries };
-    for (const run of await readRuns(source, member, unrecognized)) {
-      timelineOf(run.timeline, clusterId).runs.push(run);
+    const claims = allClaims.filter((claim) => claim.owner === owner);
+    const member = { memberId, root: `${ARCHIVE_DIRECTORY}/${owner}`, claims, listedCount };
+    const runs = await readRuns(source, member, unrecognized);
+    for (const run of runs) timelineOf(run.timeline, clusterId).runs.push(run);
+    for (const claim of claims) {
+      const index = forkIndexOf(
+        runs.filter(({ timeline }) => timeline === claim.timeline),
+        [claim],
+      );
+      if (index < (forkIndexes.get(claim.timeline) ?? Infinity))
+        forkIndexes.set(claim.timeline, index);
     }
   }
   reportUnrecognized(unrecognized, onBadFile);
+  for (const [id, timeline] of timelines) {
+    const forkIndex = forkIndexes.get(id);
+    if (forkIndex !== undefined) timelines.set(id, await cutAtFork(source, timeline, forkIndex));
+    else if (names.includes(closedName(id))) timelines.set(id, { ...timeline, isClosed: true });
+  }
   for (const { backups, runs } of timelines.values()) {
     backups.sort((a, b) => a.index - b.index || a.unixMs - b.unixMs);
     runs.sort((a, b) => a.fromIndex - b.fromIndex);
@@ -141,10 +173,33 @@ export async function readCatalog(
   return [...timelines.values()].sort((a, b) => startMs(a) - startMs(b));
 }
 
+/** Returns the part of a timeline that its two writers have in common. */
+async function cutAtFork(
+  source: Pick<ArchiveSource, "list">,
+  timeline: Timeline,
+  forkIndex: number,
+): Promise<Timeline> {
+  const runs: Run[] = [];
+  for (const run of timeline.runs.filter(({ fromIndex }) => fromIndex < forkIndex)) {
+    const names = run.toIndex > forkIndex ? await source.list(run.directory) : undefined;
+    const common = names?.filter((name) => (parseSegmentName(name)?.toIndex ?? 0) <= forkIndex);
+    for (const part of common ? runsOf(common) : [run]) runs.push({ ...run, ...part, forkIndex });
+  }
+  const backups = timeline.backups.filter(({ index }) => index <= forkIndex);
+  return { ...timeline, backups, runs, isClosed: true };
+}
+
+interface MemberArchive {
+  readonly memberId: string;
+  readonly root: string;
+  readonly claims: readonly Claim[];
+  readonly listedCount: number;
+}
+
 /** Returns a member's runs, and adds the paths with an unknown format to `unrecognized`. */
 async function readRuns(
   source: Pick<ArchiveSource, "list">,
-  { memberId, root, trustsSummaries }: { memberId: string; root: string; trustsSummaries: boolean },
+  { memberId, root, claims, listedCount }: MemberArchive,
   unrecognized: string[],
 ): Promise<Run[]> {
   const directories = (await source.list(root)).flatMap((name) => {
@@ -153,13 +208,16 @@ async function readRuns(
     return directory ?? [];
   });
   const runs: Run[] = [];
-  for (const [at, { name, timeline }] of directories.entries()) {
+  for (const [at, { name, timeline, number, key }] of directories.entries()) {
     const directory = `${root}/${name}`;
     // Retention deletes files from a timeline's oldest directory, so its summary is outdated.
-    const isTrusted = trustsSummaries && runs.at(-1)?.timeline === timeline;
+    const isOldest = runs.at(-1)?.timeline !== timeline;
+    // A predecessor that is still running adds to a directory after it was summarized.
+    const isTakenOver = claims.some((one) => one.timeline === timeline && one.directory === number);
+    const isTrusted = !isOldest && !isTakenOver && at < directories.length - listedCount;
     const summary = isTrusted ? summaryOf(directories, at) : undefined;
     const found = summary ? [summary] : runsOf(await listFiles(source, directory, unrecognized));
-    for (const run of found) runs.push({ ...run, memberId, directory });
+    for (const run of found) runs.push({ ...run, memberId, directory, number, key });
   }
   return runs;
 }
@@ -177,11 +235,12 @@ export async function listSegments(
   const unrecognized: string[] = [];
   const segments: Segment[] = [];
   const byDirectory = new KeyedMap(runs.map((run) => [run.directory, run]));
-  for (const { directory, memberId, timeline } of byDirectory.values()) {
+  for (const run of byDirectory.values()) {
+    const { directory, timeline, forkIndex = Infinity } = run;
     for (const name of await listFiles(source, directory, unrecognized)) {
       const info = parseSegmentName(name);
-      if (info?.timeline !== timeline) continue;
-      segments.push({ ...info, memberId, directory, path: `${directory}/${name}` });
+      if (info?.timeline !== timeline || info.toIndex > forkIndex) continue;
+      segments.push({ ...run, ...info, path: `${directory}/${name}` });
     }
   }
   reportUnrecognized(unrecognized, onBadFile);
@@ -274,7 +333,7 @@ function periodsOf(runs: readonly Run[], firstBackup: FullBackup): Period[] {
  * mistake after a disaster.
  *
  * If the backups come from several clusters, the ID is required. Without it, a target just outside
- * the range of the intended cluster could select another cluster.
+ * the range of the intended cluster could select another cluster. The same holds for a clone.
  *
  * @throws Error if there is no such timeline, or more than one
  */
@@ -295,6 +354,9 @@ export function selectTimeline(
   }
   if (timelines.some(({ clusterId }) => clusterId !== timelines[0]!.clusterId)) {
     throw ambiguityError("this location has backups of several clusters", timelines);
+  }
+  if (timelines.some(({ isClosed }) => isClosed)) {
+    throw ambiguityError("two copies of a data directory have written to this location", timelines);
   }
   const spanning = matching.length > 0 ? matching : timelines;
   const candidates = spanning.filter((one) => !spanning.some((next) => isSucceededBy(one, next)));
@@ -329,6 +391,11 @@ function isSucceededBy({ id, clusterId, backups }: Timeline, next: Timeline): bo
   return backups.every(
     ({ unixMs, revision }) => unixMs <= first.unixMs && revision <= first.revision,
   );
+}
+
+export function closedText({ id }: Timeline): string {
+  const advice = "each has continued in a timeline of its own";
+  return `timeline ${id} has had two writers, so its last changes may be a clone's; ${advice}`;
 }
 
 function ambiguityError(problem: string, candidates: readonly Timeline[]): Error {

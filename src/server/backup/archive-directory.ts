@@ -11,7 +11,6 @@ import {
 } from "./archive-layout.ts";
 import type { BackupFile } from "./backup-files.ts";
 import { type BackupStore, listNames, removeFiles } from "./backup-store.ts";
-import type { FormerMemberCleanup } from "./former-members.ts";
 import { parseSegmentName, type SegmentInfo } from "./segment.ts";
 
 /** The number of names that one S3 request returns. Parsing them takes about 1 ms. */
@@ -61,7 +60,9 @@ export function* followChain(store: BackupStore, directory: string, index: numbe
   return reached;
 }
 
-interface Retention {
+export interface SegmentRetention {
+  /** Whose segments it applies to; see `ownerName`. */
+  readonly owners: readonly string[];
   readonly timeline: string;
   readonly retained: readonly BackupFile[];
   readonly keepFromMs?: number;
@@ -78,7 +79,7 @@ interface Retention {
 export function* pruneSegments(
   store: BackupStore,
   root: string,
-  { timeline, retained, keepFromMs = Infinity }: Retention,
+  { timeline, retained, keepFromMs = Infinity }: Omit<SegmentRetention, "owners">,
 ): Task {
   for (const { name: directory } of yield* listDirectories(store, root, timeline)) {
     const expired: string[] = [];
@@ -99,18 +100,10 @@ function isNeededBy({ base, unixMs }: BackupFile, { toIndex, toMs }: SegmentInfo
   return toIndex === base!.index ? toMs >= unixMs - IDLE_MARGIN_MS : toIndex > base!.index;
 }
 
-/** Like `pruneSegments`, for the directories that removed members have left behind. */
-export function* pruneFormerSegments(
-  store: BackupStore,
-  timeline: string,
-  { owners, retained, periodStartMs: keepFromMs }: FormerMemberCleanup,
-): Task {
+/** Calls `pruneSegments` for each owner that has segments. */
+export function* pruneArchive(store: BackupStore, retentions: readonly SegmentRetention[]): Task {
   for (const owner of yield* listNames(store, ARCHIVE_DIRECTORY)) {
-    if (!owners.includes(owner)) continue;
-    yield* pruneSegments(store, `${ARCHIVE_DIRECTORY}/${owner}`, {
-      timeline,
-      retained,
-      keepFromMs,
-    });
+    const retention = retentions.find(({ owners }) => owners.includes(owner));
+    if (retention) yield* pruneSegments(store, `${ARCHIVE_DIRECTORY}/${owner}`, retention);
   }
 }

@@ -70,7 +70,7 @@ test("small segments are merged, and every revision and time can still be restor
     await cluster.archive.restore({ revision: 6 + at });
   }
   await assertVerified(cluster);
-  assert.equal(cluster.member(1).backups!.lostAgoMs, 0);
+  assert.equal(cluster.member(1).backups!.health().lostAgoMs, 0);
 });
 
 test("an idle member's empty segments are merged too", () => {
@@ -153,7 +153,7 @@ test("a restore and a verification survive a merge of the files that they have l
   }
 });
 
-test("a fork is found although both histories have been merged", async () => {
+test("a fork is found although both histories have been merged, and claims are lost", async () => {
   // With the same seed, the second cluster is like a copy of the first one's data directory.
   const [cluster, copy] = [1, 2].map(() => startMember({ MAX_BATCH_SEGMENTS: 8 }));
   writeSegments(cluster!, 5, "old");
@@ -162,7 +162,7 @@ test("a fork is found although both histories have been merged", async () => {
   assert.ok(copy!.awaitReady());
   writeSegments(copy!, 20, "new");
   for (const [path, bytes] of copy!.archive.bucket.files)
-    cluster!.archive.bucket.files.set(path, bytes);
+    if (!path.startsWith(".")) cluster!.archive.bucket.files.set(path, bytes);
   await assert.rejects(cluster!.archive.restore({ revision: 8 }), /contains two histories/);
 });
 

@@ -1,6 +1,6 @@
 // The directories in which a member stores its segments (segment.ts).
 //
-//   archive/<cluster ID>-<member ID>/<timeline>-<number>[-after-<summary>]/<segment>
+//   archive/<cluster ID>-<member ID>/<timeline>-<number>[-e<key label>][-after-<summary>]/<segment>
 //
 // A run is a sequence of segments in which each starts at the index and the time at which the
 // previous one ends. It is described like one long segment. A member stores one run, or a part of
@@ -14,6 +14,7 @@
 // A summary only saves a listing. The newest directory never has one, and a directory without one
 // must be listed.
 
+import type { Claim } from "./claims.ts";
 import { parsePosition, parseSegmentName, positionText, type SegmentInfo } from "./segment.ts";
 
 /** A subdirectory of the backup destination. It contains one directory per member. */
@@ -21,12 +22,14 @@ export const ARCHIVE_DIRECTORY = "archive";
 
 /** Numbers are padded to this width, so that directories sort in the order of their creation. */
 const NUMBER_DIGITS = 9;
-const NAME = /^([0-9a-f]+)-(\d+)(?:-after-(.+))?$/;
+const NAME = /^([0-9a-f]+)-(\d+)(?:-e(\w+))?(?:-after-(.+))?$/;
 
 interface DirectoryName {
   readonly timeline: string;
   /** Counts the member's directories in this timeline. */
   readonly number: number;
+  /** The key that its segments need (encryption.ts). */
+  readonly key?: string | undefined;
   /** The run in the directory with the preceding number, if it is known. */
   readonly previous: SegmentInfo | undefined;
 }
@@ -35,17 +38,18 @@ export interface SegmentDirectory extends DirectoryName {
   readonly name: string;
 }
 
-export function directoryName({ timeline, number, previous }: DirectoryName): string {
+export function directoryName({ timeline, number, key, previous }: DirectoryName): string {
+  const label = key === undefined ? "" : `-e${key}`;
   const summary = previous === undefined ? "" : `-after-${positionText(previous)}`;
-  return `${timeline}-${String(number).padStart(NUMBER_DIGITS, "0")}${summary}`;
+  return `${timeline}-${String(number).padStart(NUMBER_DIGITS, "0")}${label}${summary}`;
 }
 
 export function parseDirectoryName(name: string): SegmentDirectory | undefined {
   const match = NAME.exec(name);
   if (match === null) return undefined;
-  const [, timeline = "", number, summary] = match;
+  const [, timeline = "", number, key, summary] = match;
   const previous = summary === undefined ? undefined : parsePosition(timeline, summary);
-  return { name, timeline, number: Number(number), previous };
+  return { name, timeline, number: Number(number), key, previous };
 }
 
 /**
@@ -101,4 +105,32 @@ export function runsOf(names: readonly string[]): SegmentInfo[] {
     else runs[runs.length - 1] = joinRun(last, segment);
   }
   return runs;
+}
+
+/**
+ * Returns the index after which one member's segments come from two writers, or Infinity. `runs`
+ * are sorted by `fromIndex` within a directory. `claims` are the member's in the same timeline.
+ *
+ * Two writers store segments side by side until one sees the other. A predecessor that is still
+ * running continues its directory beyond the log that its successor has claimed, and a reverted VM
+ * stores entries in a directory that already has them.
+ */
+export function forkIndexOf(
+  runs: readonly (SegmentInfo & { readonly number: number })[],
+  claims: readonly Pick<Claim, "directory" | "lastIndex">[],
+): number {
+  let forkIndex = Infinity;
+  for (const { directory, lastIndex } of claims) {
+    for (const [at, { number, fromIndex, toIndex }] of runs.entries()) {
+      if (number === directory && fromIndex <= lastIndex && lastIndex < toIndex) {
+        forkIndex = Math.min(forkIndex, lastIndex);
+      }
+      const previous = runs[at - 1];
+      if (number <= directory || previous?.number !== number) continue;
+      const commonIndex = Math.max(fromIndex, previous.fromIndex);
+      if (commonIndex < Math.min(toIndex, previous.toIndex))
+        forkIndex = Math.min(forkIndex, commonIndex);
+    }
+  }
+  return forkIndex;
 }

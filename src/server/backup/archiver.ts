@@ -24,6 +24,7 @@
 //   The member therefore compares itself with its peers in every interval. If it may have diverged,
 //   it withdraws its recovery point and holds the queue, because it may be the one that is right.
 //   Afterward it uploads those segments, but relies only on a new chain.
+// - Nothing is uploaded unless the member has claimed its timeline (timeline.ts).
 // - A chain never spans two databases. After a restart, the old full backup remains the chain's
 //   base only if the peers confirm the member's data, which could have been modified offline.
 
@@ -31,16 +32,14 @@ import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter } from "../../base/metrics.ts";
 import type { Disk } from "../../io/io.ts";
-import { supervise } from "../../io/supervise.ts";
 import {
   all,
   attempt,
-  Condition,
+  type Condition,
   race,
   runJob,
   sleep,
   type Task,
-  type TaskHandle,
   type TaskScope,
 } from "../../io/task.ts";
 import { payloadBytes } from "../../raft/log.ts";
@@ -48,27 +47,28 @@ import type { Raft } from "../../raft/raft.ts";
 import type { Entry } from "../../raft/ready.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { Records } from "../../storage/local-record-table.ts";
-import type { ArchiveHealth } from "../../wire/generated/messages/quorate.ts";
 import type { BackupOptions } from "../options.ts";
-import {
-  directoriesAfter,
-  followChain,
-  pruneFormerSegments,
-  pruneSegments,
-} from "./archive-directory.ts";
+import { directoriesAfter, followChain } from "./archive-directory.ts";
 import { ARCHIVE_DIRECTORY } from "./archive-layout.ts";
 import { ArchiveWriter } from "./archive-writer.ts";
-import { type BackupFile, ownerName } from "./backup-files.ts";
+import type { BackupFile } from "./backup-files.ts";
+import {
+  type ArchiveFacts,
+  type ChainEnd,
+  MAX_RECOVERY_POINT_AGE_MS,
+  SLOW_DESTINATION,
+} from "./backup-plan.ts";
 import type { BackupSource, Comparison } from "./backup-source.ts";
 import {
   type BackupStore,
-  CHECK_INTERVAL_MS,
   catchError,
+  checkIntervalOf,
   isS3Location,
   listNames,
 } from "./backup-store.ts";
+import { claimsOf } from "./claims.ts";
 import type { DiskReserve } from "./disk-reserve.ts";
-import type { FormerMemberCleanup } from "./former-members.ts";
+import type { PlaintextGuard } from "./encryption.ts";
 import type { SegmentInfo } from "./segment.ts";
 import {
   type Chain,
@@ -77,7 +77,7 @@ import {
   type SealedSegment,
   SegmentRecorder,
 } from "./segment-recorder.ts";
-import type { MemberTimeline } from "./timeline.ts";
+import type { MemberTimeline, Tenure } from "./timeline.ts";
 
 /**
  * How often a segment is sealed and uploaded, and a failed upload is retried. Without a quorum, the
@@ -85,11 +85,8 @@ import type { MemberTimeline } from "./timeline.ts";
  * That still meets the recovery point objective of 10 s.
  */
 const SEGMENT_INTERVAL_MS = 4000;
-/**
- * A problem is reported if the recovery point (the latest time to which the archive can restore) is
- * older than this. The limit allows for a few failed uploads.
- */
-const MAX_RECOVERY_POINT_AGE_MS = 30_000;
+/** A chain without a full backup has no recovery point yet, so an earlier chain's is reported. */
+const MAX_CHAIN_ENDS = 8;
 /** How long the truncation of the WAL waits for an upload. */
 const MAX_TRUNCATION_DELAY_MS = 5000;
 /** How long a shutdown waits for the last uploads. */
@@ -101,19 +98,17 @@ export interface ArchiverDeps extends RecorderDeps {
   readonly disk: Disk;
   readonly dataDir: DataDir;
   readonly log: Logger;
-  readonly clusterId: bigint;
-  readonly memberId: bigint;
-  readonly timeline: MemberTimeline;
+  /** See `ownerName`. */
+  readonly owner: string;
+  readonly timeline: Pick<MemberTimeline, "tenure" | "isClaimed">;
   readonly options: BackupOptions;
   readonly maxQueueBytes: number;
   readonly store: BackupStore;
   readonly source: Pick<BackupSource, "awaitCaughtUp" | "compareWithPeers" | "suspicion">;
   readonly reserve: Pick<DiskReserve, "check" | "isAtRisk">;
-  /** Returns the state of the full backups, on top of which segments are replayed. */
-  readonly fullBackups: () => {
-    readonly latest: BackupFile | undefined;
-    readonly isLatestSinceStartup: boolean;
-  };
+  readonly plaintext: Pick<PlaintextGuard, "check">;
+  /** Notified whenever a task may be able to continue. */
+  readonly changed: Condition;
 }
 
 /** The log and the state at startup, which are needed until the chain has been resumed. */
@@ -143,12 +138,13 @@ export class Archiver {
   readonly overflows: Counter = new Counter();
   queuedBytes = 0;
   readonly #deps: ArchiverDeps;
-  readonly #directory: string;
+  readonly #root: string;
   readonly #recorder: SegmentRecorder;
-  readonly #writer: ArchiveWriter;
-  /** Notified whenever a task may be able to continue. */
-  readonly #changed = new Condition();
+  /** `inspect` opens one for each timeline. */
+  #writer: ArchiveWriter | undefined;
   #startupState: StartupState | undefined;
+  /** The end of the archive at startup, if the member has resumed its timeline. */
+  #lastArchived: SegmentInfo | undefined;
   /** False if the segments from before startup may belong to another database. */
   #mayContinueChain: boolean;
   #queue: SealedSegment[] = [];
@@ -167,36 +163,20 @@ export class Archiver {
   #lastUpload: { readonly info: SegmentInfo; readonly atMs: number } | undefined;
   /** Where the next call of `findMissingSegment` continues, if `backup` is still the newest. */
   #search: SegmentSearch | undefined;
-  /**
-   * The newest uploaded segment that a restore can reach. A segment is reachable if a full backup
-   * was taken at a Raft index within its chain. Segments without a time window (a period in which
-   * this member was confirmed to be up to date) do not count.
-   *
-   * `endMs` is the end of the segment's window on the monotonic clock, so that a step of the wall
-   * clock cannot hide a failing backup.
-   */
-  #recoveryPoint:
-    | { readonly index: number; readonly revision: number; readonly endMs: number }
-    | undefined;
+  #ends: readonly ChainEnd[] = [];
   #lastError: string | undefined;
   /** True from a WAL truncation that timed out in `whenArchived` until the queue is empty. */
   #isTooSlowToAwait = false;
   /** Set by `flush`. "failed" means that an attempt that began afterward has failed. */
   #shutdown: "uploading" | "failed" | undefined;
-  #pruning: TaskHandle | undefined;
-  #formerPruning: TaskHandle | undefined;
-  #startedMs: number | undefined;
+  #isStarted = false;
 
   constructor(deps: ArchiverDeps) {
-    const { dataDir, raft, backend, mvcc, clusterId, memberId } = deps;
+    const { dataDir, raft, backend, mvcc, owner } = deps;
     this.#deps = deps;
-    this.#directory = `${ARCHIVE_DIRECTORY}/${ownerName(clusterId, memberId)}`;
+    this.#root = `${ARCHIVE_DIRECTORY}/${owner}`;
     this.#mayContinueChain = dataDir.records.read(Records.lastBackup) !== undefined;
     this.#recorder = new SegmentRecorder(deps, (segment) => this.#enqueue(segment));
-    const checkDiskSpace = (bytes: number): Task => this.#checkDiskSpace(bytes);
-    const claimDirectory = (number: number): void => deps.timeline.claimDirectory(number);
-    const root = this.#directory;
-    this.#writer = new ArchiveWriter({ ...deps, root, checkDiskSpace, claimDirectory });
     const { firstIndex, lastIndex } = raft;
     const length = lastIndex - firstIndex + 1;
     this.#startupState = {
@@ -210,8 +190,8 @@ export class Archiver {
   }
 
   start(): void {
-    const { clock, tasks } = this.#deps;
-    this.#startedMs = clock.monotonicMs();
+    const { tasks } = this.#deps;
+    this.#isStarted = true;
     tasks.spawn("archive sealing", this.#sealPeriodically());
     tasks.spawn("archive upload", this.#uploadContinuously());
   }
@@ -222,17 +202,6 @@ export class Archiver {
 
   onSnapshotInstalled(): void {
     if (!this.#deps.tasks.isCanceled) this.#recorder.startNewChain();
-  }
-
-  *awaitTimeline(): Task<string> {
-    yield* this.#changed.until(() => this.#startupState === undefined);
-    return this.#timeline;
-  }
-
-  get #timeline(): string {
-    const { id } = this.#deps.timeline;
-    assert(id !== undefined, "the archive has resumed without a timeline");
-    return id;
   }
 
   /**
@@ -250,13 +219,13 @@ export class Archiver {
       this.#startupState === undefined &&
       (last === undefined ? this.#queue.length === 0 : !this.#queue.includes(last));
     this.#shutdown = "uploading";
-    this.#changed.notify();
+    this.#deps.changed.notify();
     const isOver = (): boolean =>
       isUploaded() || this.#shutdown === "failed" || this.#suspicion !== undefined;
-    yield* race([this.#changed.until(isOver), sleep(clock, MAX_SHUTDOWN_DELAY_MS)]);
+    yield* race([this.#deps.changed.until(isOver), sleep(clock, MAX_SHUTDOWN_DELAY_MS)]);
     if (isUploaded() && this.overflows.value === overflowCount) return;
     log.warn("continuous backup lacks the latest changes until this member starts again", {
-      error: this.#suspicion ?? this.#lastError ?? this.#delayReason(),
+      error: this.#suspicion ?? this.#lastError ?? this.#localDelayReason() ?? SLOW_DESTINATION,
     });
   }
 
@@ -278,111 +247,90 @@ export class Archiver {
       this.#suspicion !== undefined;
     if (!mayProceed() && !reserve.isAtRisk(0)) {
       this.#recorder.seal();
-      yield* race([this.#changed.until(mayProceed), sleep(clock, MAX_TRUNCATION_DELAY_MS)]);
+      yield* race([this.#deps.changed.until(mayProceed), sleep(clock, MAX_TRUNCATION_DELAY_MS)]);
       if (!mayProceed()) this.#isTooSlowToAwait = true;
     }
     proceed();
   }
 
-  /**
-   * True if segments are being uploaded, but there is no full backup on top of which they could be
-   * replayed.
-   */
-  get needsFullBackup(): boolean {
-    const info = this.#lastUpload?.info;
-    if (info === undefined || this.#lastError !== undefined || !this.#isDataTrusted) return false;
-    return !this.#hasFullBackup(info);
+  /** The chain that new entries belong to. */
+  get chain(): Chain {
+    return this.#recorder.chain;
   }
 
-  /** Deletes, in the background, the segments that precede all of the `retained` full backups. */
-  prune(retained: readonly BackupFile[]): void {
-    this.#pruning?.cancel();
-    this.#pruning = this.#spawnPruning(() =>
-      pruneSegments(this.#deps.store, this.#directory, { timeline: this.#timeline, retained }),
-    );
+  get hasRival(): boolean {
+    return this.#writer?.hasRival === true;
   }
 
-  /** Like `prune`, for the segments of removed members. */
-  pruneFormerMembers(cleanup: FormerMemberCleanup): void {
-    this.#formerPruning?.cancel();
-    this.#formerPruning = this.#spawnPruning(() =>
-      pruneFormerSegments(this.#deps.store, this.#timeline, cleanup),
-    );
-  }
-
-  #spawnPruning(prune: () => Task): TaskHandle {
-    const name = "deletion of old backup segments";
-    return this.#deps.tasks.spawn(
-      name,
-      supervise(this.#deps, { name, periodMs: this.#deps.options.intervalMs }, prune),
-    );
-  }
-
-  /**
-   * Checks that the segments from the newest full backup to the recovery point still exist. If one
-   * does not, it starts a new chain and describes the loss. A call lists only one directory of
-   * segments, and the next call continues from there.
-   * @throws Error if the destination fails
-   */
-  *findMissingSegment(): Task<string | undefined> {
-    const { store, fullBackups } = this.#deps;
-    const backup = fullBackups().latest;
-    const point = this.#recoveryPoint;
-    if (point === undefined || backup?.base === undefined) return undefined;
-    const { index } = backup.base;
-    if (point.index <= index) return undefined;
-    if (this.#search?.backup !== backup) {
-      const { path, run } = this.#writer.directory!;
-      const directories =
-        run.fromIndex <= index
-          ? [path]
-          : yield* directoriesAfter(store, this.#directory, backup.base);
-      this.#search = { backup, endIndex: point.index, index, directories };
-    }
-    const search = this.#search;
-    const [directory] = search.directories;
-    if (directory !== undefined) search.index = yield* followChain(store, directory, search.index);
-    search.directories.shift();
-    if (search.index < search.endIndex && search.directories.length > 0) return undefined;
-    this.#search = undefined;
-    // The segments that precede a newer full backup may have been pruned during the listing.
-    if (fullBackups().latest !== backup || this.#recoveryPoint === undefined) return undefined;
-    if (search.index >= search.endIndex) return undefined;
-    this.#writer.discardSummary();
-    this.#abandonChain();
-    return `the segment after log index ${search.index} has disappeared from the destination`;
-  }
-
-  health(): ArchiveHealth {
-    const { clock, options, fullBackups } = this.#deps;
-    const { latest } = fullBackups();
-    const isRestorable = this.#suspicion === undefined && latest !== undefined;
-    const point = isRestorable ? this.#recoveryPoint : undefined;
-    const ageMs = point === undefined ? -1 : Math.round(clock.monotonicMs() - point.endMs);
-    const unprotectedMs = ageMs < 0 ? clock.monotonicMs() - (this.#startedMs ?? 0) : ageMs;
-    const failing = unprotectedMs > MAX_RECOVERY_POINT_AGE_MS || this.#suspicion !== undefined;
+  facts(): ArchiveFacts {
+    const last = this.#lastLocalDelay;
+    const isRecent = last && this.#deps.clock.monotonicMs() - last.atMs < MAX_RECOVERY_POINT_AGE_MS;
     return {
-      location: options.directory,
-      timeline: this.#deps.timeline.announcedId ?? "",
-      ageMs,
-      // The segments before the newest full backup may have been pruned.
-      revision: point === undefined ? 0 : Math.max(point.revision, latest!.revision),
-      lastError: this.#suspicion ?? this.#lastError ?? (failing ? this.#delayReason() : ""),
-      failing,
+      lastUpload: this.#lastUpload?.info,
+      ends: this.#ends,
+      isDataTrusted: this.#isDataTrusted,
+      isConfirmedByPeers: this.#isConfirmedByPeers,
+      suspicion: this.#suspicion,
+      error: this.#lastError,
+      delay: this.#localDelayReason(),
+      earlierDelay: isRecent ? last.reason : undefined,
     };
   }
 
-  #delayReason(): string {
-    const reason = this.#localDelayReason();
-    if (reason !== undefined) return reason;
-    // After a delay within this member, give the destination time to store a new recovery point
-    // before reporting it as slow.
-    const last = this.#lastLocalDelay;
-    const nowMs = this.#deps.clock.monotonicMs();
-    if (last !== undefined && nowMs - last.atMs < MAX_RECOVERY_POINT_AGE_MS) {
-      return `recovering from an earlier delay (${last.reason})`;
+  /**
+   * Opens the timeline's segments if necessary, and looks for another writer's among them. `names`
+   * is the destination's top level. Calls must not overlap.
+   * @throws Error if the destination fails
+   */
+  *inspect(
+    tenure: Tenure,
+    names: readonly string[],
+  ): Task<{ hasRival: boolean; directory: number }> {
+    if (this.#writer?.tenure !== tenure) {
+      const checkDiskSpace = (bytes: number): Task => this.#checkDiskSpace(bytes);
+      const writer = new ArchiveWriter({ ...this.#deps, root: this.#root, tenure, checkDiskSpace });
+      const last = yield* writer.open();
+      this.#lastArchived = tenure.isResumed ? last : undefined;
+      writer.hasRival = this.#contradictsLog(this.#lastArchived);
+      this.#writer = writer;
     }
-    return "the destination is slow or is not responding";
+    const hasRival = yield* this.#writer.findRival(claimsOf(names, this.#deps.owner, tenure.id));
+    return { hasRival, directory: this.#writer.openedNumber };
+  }
+
+  /**
+   * Checks that the segments from `backup` to `endIndex` still exist. If one does not while
+   * `isCurrent`, it starts a new chain and describes the loss. A call lists only one directory of
+   * segments, and the next call continues from there.
+   * @throws Error if the destination fails
+   */
+  *findMissingSegment(
+    backup: BackupFile,
+    endIndex: number,
+    isCurrent: () => boolean,
+  ): Task<string | undefined> {
+    const { store } = this.#deps;
+    const base = backup.base!;
+    const directory = this.#writer!.directory;
+    if (endIndex <= base.index || directory === undefined) return undefined;
+    if (this.#search?.backup !== backup) {
+      const directories =
+        directory.run.fromIndex <= base.index
+          ? [directory.path]
+          : yield* directoriesAfter(store, this.#root, base);
+      this.#search = { backup, endIndex, index: base.index, directories };
+    }
+    const search = this.#search;
+    const [path] = search.directories;
+    if (path !== undefined) search.index = yield* followChain(store, path, search.index);
+    search.directories.shift();
+    if (search.index < search.endIndex && search.directories.length > 0) return undefined;
+    this.#search = undefined;
+    if (search.index >= search.endIndex || !isCurrent() || this.#ends.length === 0)
+      return undefined;
+    this.#writer!.discardSummary();
+    this.#abandonChain();
+    return `the segment after log index ${search.index} has disappeared from the destination`;
   }
 
   /** Returns what keeps the recovery point from advancing even if the destination is healthy. */
@@ -390,7 +338,6 @@ export class Archiver {
     if (!this.#isInService) return "this member is out of service";
     if (!this.#isCaughtUp) return "this member has not caught up with a leader";
     if (!this.#isDataTrusted) return "this member's data could not be compared with its peers'";
-    if (this.needsFullBackup) return "waiting for a full backup";
     if (this.#hasMissedRound) return "this member has only recently caught up with a leader";
     return undefined;
   }
@@ -408,7 +355,7 @@ export class Archiver {
   }
 
   get #isInService(): boolean {
-    return this.#startedMs !== undefined && !this.#deps.tasks.isCanceled;
+    return this.#isStarted && !this.#deps.tasks.isCanceled;
   }
 
   /** Why this member may have diverged; undefined if nothing suggests that. */
@@ -421,13 +368,6 @@ export class Archiver {
   /** True if every peer that is needed and able to confirm this member's data has done so. */
   get #isDataTrusted(): boolean {
     return this.#comparison?.kind === "confirmed" || this.#comparison?.kind === "unconfirmed";
-  }
-
-  #hasFullBackup({ timeline, chainStart }: SegmentInfo): boolean {
-    const { latest, isLatestSinceStartup } = this.#deps.fullBackups();
-    if (!isLatestSinceStartup && !this.#isConfirmedByPeers) return false;
-    // `base` is the timeline and the Raft index at which the full backup was taken.
-    return latest?.base?.timeline === timeline && latest.base.index >= chainStart;
   }
 
   // Sealing
@@ -458,10 +398,9 @@ export class Archiver {
     this.#comparison = comparison;
     this.#isComparing = false;
     // The archive already has the state that the cluster was just confirmed to have.
-    if (isIdle && this.#isDataTrusted && this.#recoveryPoint !== undefined) {
-      this.#recoveryPoint = { ...this.#recoveryPoint, endMs: startedMs };
-    }
-    this.#changed.notify();
+    const end = this.#ends.at(-1);
+    if (isIdle && this.#isDataTrusted && end) this.#setEnd({ ...end, endMs: startedMs });
+    this.#deps.changed.notify();
   }
 
   /**
@@ -469,9 +408,11 @@ export class Archiver {
    * only extends the times that a restore can name, so it is uploaded once per check interval.
    */
   #isIdle(): boolean {
-    const { backend, clock, options } = this.#deps;
-    if (!this.#isCaughtUp || this.#recoveryPoint?.index !== backend.appliedIndex) return false;
-    const intervalMs = options.checkIntervalMs ?? CHECK_INTERVAL_MS;
+    const { backend, clock, options, timeline } = this.#deps;
+    const end = this.#ends.at(-1);
+    if (!this.#isCaughtUp || end?.toIndex !== backend.appliedIndex) return false;
+    if (end.timeline !== timeline.tenure?.id) return false;
+    const intervalMs = checkIntervalOf(options);
     return clock.monotonicMs() - this.#lastUpload!.atMs < intervalMs - SEGMENT_INTERVAL_MS;
   }
 
@@ -497,7 +438,7 @@ export class Archiver {
     }
     this.#queue.push(segment);
     this.queuedBytes += segment.sizeBytes;
-    this.#changed.notify();
+    this.#deps.changed.notify();
   }
 
   /** Stops relying on the entries so far, even after a restart. They are still uploaded. */
@@ -505,7 +446,7 @@ export class Archiver {
     const { dataDir, log } = this.#deps;
     this.#recorder.endChain();
     this.#mayContinueChain = false;
-    this.#recoveryPoint = undefined;
+    this.#ends = [];
     const error = catchError(() => dataDir.records.remove(Records.lastBackup));
     if (error !== null) log.warn("failed to record the end of a chain", { error: error.message });
   }
@@ -513,13 +454,28 @@ export class Archiver {
   // Uploading
 
   *#uploadContinuously(): Task {
-    while (this.#startupState !== undefined) yield* this.#backOffOnError(this.#resume());
+    const { changed, log, plaintext, timeline } = this.#deps;
+    yield* changed.until(() => timeline.isClaimed);
+    if (this.#lastArchived !== undefined) yield* this.#continueChain(this.#lastArchived);
+    this.#startupState = this.#lastArchived = undefined;
+    log.info("started continuous backup", { timeline: timeline.tenure?.id });
+    changed.notify();
     const mayUpload = (): boolean =>
-      this.#comparison !== undefined && !this.#isComparing && this.#suspicion === undefined;
+      this.#queue.length > 0 &&
+      timeline.isClaimed &&
+      !this.hasRival &&
+      this.#comparison !== undefined &&
+      !this.#isComparing &&
+      this.#suspicion === undefined;
+    const upload = (): Task => this.#upload(this.#queue[0]!);
+    function* uploadIfAllowed(): Task {
+      yield* plaintext.check();
+      if (mayUpload()) yield* upload();
+    }
     for (;;) {
       if (this.#queue.length === 0) this.#isTooSlowToAwait = false;
-      yield* this.#changed.until(() => this.#queue.length > 0 && mayUpload());
-      yield* this.#backOffOnError(this.#upload(this.#queue[0]!));
+      yield* changed.until(mayUpload);
+      yield* this.#backOffOnError(uploadIfAllowed());
     }
   }
 
@@ -536,17 +492,18 @@ export class Archiver {
     }
     this.#lastError = error;
     if (error !== undefined && isLastAttempt) this.#shutdown = "failed";
-    this.#changed.notify();
+    this.#deps.changed.notify();
     if (error === undefined) return;
     const isFlushing = (): boolean => this.#shutdown === "uploading";
-    yield* race([sleep(clock, SEGMENT_INTERVAL_MS), this.#changed.until(isFlushing)]);
+    yield* race([sleep(clock, SEGMENT_INTERVAL_MS), this.#deps.changed.until(isFlushing)]);
   }
 
   *#upload(segment: SealedSegment): Task {
     const { clock } = this.#deps;
-    const info = { ...segment.info, timeline: this.#timeline, chainStart: segment.chain.start };
-    const { sizeBytes } = segment;
-    yield* this.#writer.put({ info, content: segment.buildContent(info), sizeBytes });
+    const writer = this.#writer!;
+    const info = { ...segment.info, timeline: writer.tenure.id, chainStart: segment.chain.start };
+    const { sizeBytes, windowEndMs: endMs } = segment;
+    yield* writer.put({ info, content: segment.buildContent(info), sizeBytes });
     this.uploadedBytes.add(sizeBytes);
     // The chain may have ended in the meantime.
     if (this.#queue[0] !== segment) return;
@@ -554,11 +511,14 @@ export class Archiver {
     assert(this.queuedBytes >= 0, `the archive queue has ${this.queuedBytes} bytes`);
     this.#lastUpload = { info, atMs: clock.monotonicMs() };
     this.#recordLocalDelay();
-    const isReliable = segment.chain === this.#recorder.chain && this.#isDataTrusted;
-    if (segment.windowEndMs !== undefined && isReliable && this.#hasFullBackup(info)) {
-      const { toIndex: index, revision } = info;
-      this.#recoveryPoint = { index, revision, endMs: segment.windowEndMs };
+    if (endMs !== undefined && segment.chain === this.chain && this.#isDataTrusted) {
+      this.#setEnd({ ...info, endMs });
     }
+  }
+
+  #setEnd(end: ChainEnd): void {
+    const earlier = this.#ends.filter(({ chainStart }) => chainStart !== end.chainStart);
+    this.#ends = [...earlier, end].slice(-MAX_CHAIN_ENDS);
   }
 
   /** @throws DiskSpaceError if the destination shares a nearly full disk with the member's data */
@@ -573,29 +533,10 @@ export class Archiver {
 
   // Resuming after a restart
 
-  /** Determines the timeline, and connects the new entries to the ones archived before startup. */
-  *#resume(): Task {
-    const { log, store, timeline } = this.#deps;
-    const writer = this.#writer;
-    if (timeline.id !== undefined) timeline.checkBackups(yield* listNames(store, ""));
-    const last = timeline.id === undefined ? undefined : yield* writer.open(timeline.id);
-    if (last !== undefined && this.#hasForked(last)) timeline.abandon();
-    const isContinued = timeline.id !== undefined;
-    yield* timeline.establish(function* (id) {
-      if (!isContinued) yield* writer.open(id);
-      return writer.directoryNumber;
-    });
-    if (isContinued && last !== undefined) yield* this.#continueChain(last);
-    this.#startupState = undefined;
-    log.info("started continuous backup", { timeline: this.#timeline });
-  }
-
-  /** Reports whether the archive, which ends with `last`, is ahead of this data directory. */
-  #hasForked(last: SegmentInfo): boolean {
+  /** Reports whether the archive, which ends with `last`, has an entry that the log does not. */
+  #contradictsLog(last: SegmentInfo | undefined): boolean {
+    if (last === undefined) return false;
     const { firstIndex, entries } = this.#startupState!;
-    // Indexes and terms are not enough, because a restarted copy elects itself in the same term as
-    // the restarted original. But each startup creates a directory.
-    if (this.#deps.timeline.isForeignDirectory(this.#writer.directoryNumber)) return true;
     // An entry is durable in the WAL before it is archived.
     return last.toIndex >= firstIndex && entries[last.toIndex - firstIndex]?.term !== last.term;
   }

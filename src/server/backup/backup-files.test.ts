@@ -1,6 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { backupName, expiredBackups, parseBackupName } from "./backup-files.ts";
+import { Encrypter, generateX25519Identity, identityToRecipient } from "age-encryption";
+import { type BackupFile, backupName, parseBackupName, stateOf } from "./backup-files.ts";
+import { expiredBackups } from "./retention.ts";
 
 test("a backup's name contains its member, time, revision and key count", () => {
   const file = { unixMs: Date.UTC(2026, 10, 28, 3, 15, 7), revision: 4711, keyCount: 20 };
@@ -40,4 +42,39 @@ test("a name has the backup's position, and says whether peers have confirmed it
   const name = "c-a-19700101T000000Z-r5-k1-t5f0c-i9-cab-standalone-uncompared.db";
   assert.equal(backupName("c-a-", file), name);
   assert.deepEqual(parseBackupName("c-a-", name), { name, ...file });
+});
+
+test("a name has the backup's size and key label", () => {
+  const base = { timeline: "5f0c", index: 9, checksum: 0xab };
+  const file = {
+    unixMs: 0,
+    revision: 5,
+    keyCount: 1,
+    base,
+    sizeBytes: 700,
+    key: "aaaaaaaa_bbbbbbbb",
+  };
+  const name = `${backupName("c-a-", file)}.gz.age`;
+  assert.equal(name, "c-a-19700101T000000Z-r5-k1-t5f0c-i9-cab-b700-eaaaaaaaa_bbbbbbbb.db.gz.age");
+  assert.deepEqual(parseBackupName("c-a-", name), { name, ...file });
+});
+
+test("a backup is judged by its size", async () => {
+  const file = { name: "", unixMs: 0, revision: 5, keyCount: 1 };
+  const statesOf = (one: BackupFile, ...sizes: number[]) =>
+    sizes.map((size) => stateOf(one, size)).join();
+  assert.equal(
+    statesOf({ ...file, sizeBytes: 9 }, 9, 8, 10, -1),
+    "verified,corrupted,corrupted,unchecked",
+  );
+  assert.equal(statesOf(file, 9, 0), "unchecked,corrupted");
+  const encrypter = new Encrypter();
+  encrypter.addRecipient(await identityToRecipient(await generateX25519Identity()));
+  for (const sizeBytes of [1, 65_536, 65_537, 200_000]) {
+    const { length } = await encrypter.encrypt(new Uint8Array(sizeBytes));
+    assert.equal(
+      statesOf({ ...file, sizeBytes, key: "k" }, length, length - 1),
+      "verified,corrupted",
+    );
+  }
 });

@@ -1,14 +1,15 @@
-// Names and retention of automatic backups.
+// The names of automatic backups.
 //
 //   <cluster ID>-<member ID>-<UTC time>-r<revision>-k<key count>-t<timeline>-i<Raft index>-
-//   c<checksum>[-standalone][-uncompared].db[.gz][.age]
+//   c<checksum>-b<size>[-e<key label>][-standalone][-uncompared].db[.gz][.age]
 //
-// A timeline is one history of a cluster; a restore starts a new one (timeline.ts). Quorate 0.1.0
-// left out the timeline, the index and the checksum unless continuous backup was on.
+// A timeline is one history of a cluster; a restore starts a new one (timeline.ts). Older releases
+// left out the size and the key label, and 0.1.0 also the timeline, the index and the checksum
+// unless continuous backup was on.
 //
 // The IDs and the timeline let members and clusters share a directory, because a member manages
 // only the files of its timeline that have its own prefix or a removed member's
-// (former-members.ts). The revision and key count make an empty backup obvious in any listing.
+// (retention.ts). The revision and key count make an empty backup obvious in any listing.
 
 import { isoTime, unixMsOfIso } from "../../io/system-clock.ts";
 
@@ -19,6 +20,10 @@ export interface BackupFile {
   readonly revision: number;
   readonly keyCount: number;
   readonly base?: ArchiveBase;
+  /** After compression, and before encryption. */
+  readonly sizeBytes?: number;
+  /** See encryption.ts. */
+  readonly key?: string;
   /** Set if continuous backup was off, so that no segments need to follow. */
   readonly isStandalone?: true;
   /** Set if too few peers had checksums to confirm the data, which may therefore have diverged. */
@@ -34,8 +39,15 @@ interface ArchiveBase {
   readonly checksum: number;
 }
 
+/** @fixed by the age format. The header is that of one recipient, with the nonce. */
+const MIN_AGE_HEADER_BYTES = 184;
+/** @fixed by the age format */
+const AGE_CHUNK_BYTES = 64 << 10;
+/** @fixed by the age format */
+const AGE_TAG_BYTES = 16;
+
 const NAME =
-  /^(\d{4})(\d\d)(\d\d)T(\d\d)(\d\d)(\d\d)Z-r(\d+)-k(\d+)(?:-t([0-9a-f]+)-i(\d+)-c([0-9a-f]+)(-standalone)?(-uncompared)?)?\.db(?:\.gz)?(?:\.age)?$/;
+  /^(\d{4})(\d\d)(\d\d)T(\d\d)(\d\d)(\d\d)Z-r(\d+)-k(\d+)(?:-t([0-9a-f]+)-i(\d+)-c([0-9a-f]+)(?:-b(\d+))?(?:-e(\w+))?(-standalone)?(-uncompared)?)?\.db(?:\.gz)?(?:\.age)?$/;
 
 /**
  * Returns the start of a member's backup names, which is also the name of its segment directory.
@@ -47,10 +59,11 @@ export function ownerName(clusterId: bigint, memberId: bigint): string {
 /** `prefix` contains both IDs and ends with a dash. */
 export function backupName(prefix: string, file: Omit<BackupFile, "name">): string {
   const time = isoTime(file.unixMs).replace(/[-:]|\.\d+/g, "");
-  const { revision, keyCount, base } = file;
+  const { revision, keyCount, base, sizeBytes, key } = file;
   const position = base ? `-t${base.timeline}-i${base.index}-c${base.checksum.toString(16)}` : "";
+  const storage = (sizeBytes ? `-b${sizeBytes}` : "") + (key ? `-e${key}` : "");
   const marks = (file.isStandalone ? "-standalone" : "") + (file.isUncompared ? "-uncompared" : "");
-  return `${prefix}${time}-r${revision}-k${keyCount}${position}${marks}.db`;
+  return `${prefix}${time}-r${revision}-k${keyCount}${position}${storage}${marks}.db`;
 }
 
 /** Returns undefined unless `name` is a backup with this prefix. */
@@ -58,7 +71,7 @@ export function parseBackupName(prefix: string, name: string): BackupFile | unde
   const match = name.startsWith(prefix) ? NAME.exec(name.slice(prefix.length)) : null;
   if (match === null) return undefined;
   const [, year, month, day, hour, minute, second, revision, keyCount, ...rest] = match;
-  const [timeline, index, checksum, standalone, uncompared] = rest;
+  const [timeline, index, checksum, size, key, standalone, uncompared] = rest;
   const unixMs = unixMsOfIso(`${year}-${month}-${day}T${hour}:${minute}:${second}Z`);
   if (Number.isNaN(unixMs)) return undefined;
   const file = { name, unixMs, revision: Number(revision), keyCount: Number(keyCount) };
@@ -66,6 +79,8 @@ export function parseBackupName(prefix: string, name: string): BackupFile | unde
   return {
     ...file,
     base: { timeline, index: Number(index), checksum: Number(`0x${checksum}`) },
+    ...(size === undefined ? {} : { sizeBytes: Number(size) }),
+    ...(key === undefined ? {} : { key }),
     ...(standalone === undefined ? {} : { isStandalone: true }),
     ...(uncompared === undefined ? {} : { isUncompared: true }),
   };
@@ -103,35 +118,21 @@ export function oldestFirst(files: readonly BackupFile[], wallMs: number): Backu
 }
 
 /**
- * Returns the backups to delete, given all of a member's backups, oldest first. The newest
- * `keepCount` backups are kept, or all of them if `keepCount` is 0.
- *
- * If the cluster has lost its data, its newest backups lack that data too. So two more files are
- * kept regardless of their age: the newest one that has any keys, in case all keys were deleted,
- * and the one with the highest revision, in case the cluster was recreated or rolled back.
- *
- * The newest `keepCount` backups that are at least `spacingMs` apart are also kept, so that a burst
- * of unscheduled backups cannot displace the older ones.
+ * Judges a backup by its size at the destination, which is -1 if it is unknown. A member verifies a
+ * backup before it stores it. Reading it again would cost a download, and would need the key.
  */
-export function expiredBackups(
-  files: readonly BackupFile[],
-  keepCount: number,
-  spacingMs = 0,
-): BackupFile[] {
-  if (keepCount === 0) return [];
-  const spaced = spacedBackups(files, spacingMs);
-  const highestRevision = files.reduce((max, { revision }) => Math.max(max, revision), 0);
-  const newestWithKeys = files.findLast(({ keyCount }) => keyCount > 0);
-  const newestAtHighestRevision = files.findLast(({ revision }) => revision === highestRevision);
-  const kept = new Set([newestWithKeys, newestAtHighestRevision, ...spaced.slice(-keepCount)]);
-  return files.slice(0, -keepCount).filter((file) => !kept.has(file));
-}
-
-/** Returns the oldest backup, and each later one that is `spacingMs` after the previous choice. */
-export function spacedBackups(files: readonly BackupFile[], spacingMs: number): BackupFile[] {
-  const spaced: BackupFile[] = [];
-  for (const file of files) {
-    if (Math.abs(file.unixMs - (spaced.at(-1)?.unixMs ?? Infinity)) >= spacingMs) spaced.push(file);
-  }
-  return spaced;
+export function stateOf(
+  file: BackupFile,
+  storedBytes: number,
+): "verified" | "corrupted" | "unchecked" {
+  const { sizeBytes } = file;
+  if (storedBytes === 0) return "corrupted";
+  if (storedBytes < 0 || sizeBytes === undefined) return "unchecked";
+  // The size of an age header depends on the recipients, so only its minimum is known.
+  const tagBytes = AGE_TAG_BYTES * Math.ceil(sizeBytes / AGE_CHUNK_BYTES);
+  const isIntact =
+    file.key === undefined
+      ? storedBytes === sizeBytes
+      : storedBytes >= MIN_AGE_HEADER_BYTES + sizeBytes + tagBytes;
+  return isIntact ? "verified" : "corrupted";
 }

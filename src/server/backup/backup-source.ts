@@ -41,7 +41,7 @@ export interface BackupSourceDeps {
   readonly memberId: bigint;
   readonly state: Pick<State, "alarms" | "mvcc" | "members">;
   readonly backend: Backend;
-  readonly raft: Pick<Raft, "lead">;
+  readonly raft: Pick<Raft, "lead" | "lastIndex">;
   /** Returns true if a linearizable read may run now. Otherwise it notifies `waiter` later. */
   readonly readyOrWait: (waiter: ReadWaiter) => boolean;
   readonly consistency: Pick<
@@ -59,6 +59,11 @@ export class BackupSource {
 
   get sizeBytes(): number {
     return this.#deps.backend.sizeBytes;
+  }
+
+  /** No backup or segment of this member has an entry beyond this index. */
+  get lastIndex(): number {
+    return Math.max(this.#deps.raft.lastIndex, this.#deps.backend.appliedIndex);
   }
 
   get keyCount(): number {

@@ -2,15 +2,19 @@
 // location. The server implements `BackupStore` on a worker thread (daemon/backup/), so that S3,
 // encryption and a hung mount cannot delay clients.
 
+import { assert } from "../../base/assert.ts";
 import type { Disk, Done } from "../../io/io.ts";
 import { type Task, waitFor } from "../../io/task.ts";
+import { makeDirectoryDurably } from "../../storage/data-dir.ts";
 import type { BackupOptions } from "../options.ts";
 
 /** A `BackupStore` encrypts the files whose names end with this suffix, in the age file format. */
 export const ENCRYPTED_SUFFIX = ".age";
 
-/** How often a member checks that its files still exist. S3 charges for every listing. */
-export const CHECK_INTERVAL_MS = 60_000;
+/** How often a member inspects the destination. S3 charges for every listing. */
+const CHECK_INTERVAL_MS = 60_000;
+/** A destination that takes longer to respond is reported. */
+export const DIRECTORY_TIMEOUT_MS = 60_000;
 
 export interface ListOptions {
   /** Return only names that sort after this one. */
@@ -22,7 +26,7 @@ export interface ListOptions {
 export interface BackupStore {
   /** Returns the sorted names in a directory ("" is the top level); none if it does not exist. */
   list(directory: string, options: ListOptions, done: (names: string[] | Error) => void): void;
-  /** Stores a segment, which the store may compress (segment.ts). */
+  /** Stores a segment, which the store may compress (segment.ts), or a claim, which is empty. */
   put(path: string, chunks: readonly Uint8Array[], done: Done): void;
   /**
    * Stores a local file, which must already be fsynced. The store may move the file instead of
@@ -32,9 +36,6 @@ export interface BackupStore {
   /** Removes the files in this order, and any subdirectory that is empty as a result. */
   remove(paths: readonly string[], done: Done): void;
 }
-
-/** The operations that full backups need. */
-export type FullBackupStore = Omit<BackupStore, "put">;
 
 /**
  * Lists a local directory without blocking, because a network file system may hang. A directory
@@ -57,17 +58,13 @@ export function listNames(
   return waitFor((done) => store.list(directory, options, done));
 }
 
-/**
- * Reports whether a file at the top level exists. This takes one request, unlike a full listing.
- */
-export function* fileExists(store: Pick<BackupStore, "list">, name: string): Task<boolean> {
-  const [next] = yield* listNames(store, "", { after: name.slice(0, -1), limit: 1 });
-  return next === name;
-}
-
 /** The task form of `BackupStore.remove`. */
 export function* removeFiles(store: Pick<BackupStore, "remove">, paths: readonly string[]): Task {
   if (paths.length > 0) yield* waitFor<null>((done) => store.remove(paths, done));
+}
+
+export function checkIntervalOf(options: BackupOptions): number {
+  return options.checkIntervalMs ?? CHECK_INTERVAL_MS;
 }
 
 export function isS3Location(location: string): boolean {
@@ -101,7 +98,7 @@ export function directoryStore(
   disk: Disk,
   listDirectory: ListDirectory,
   root: string,
-): FullBackupStore {
+): BackupStore {
   return {
     list(directory, { after = "", limit }, done) {
       listDirectory(directory === "" ? root : `${root}/${directory}`, (names) => {
@@ -109,6 +106,16 @@ export function directoryStore(
         const later = names.filter((name) => name > after);
         done(later.sort().slice(0, limit));
       });
+    },
+    put(path, chunks, done) {
+      assert(chunks.length === 0, "a segment would be written on the main thread", path);
+      const error = catchError(() => {
+        if (!disk.exists(root)) makeDirectoryDurably(disk, root);
+        if (!disk.exists(`${root}/${path}`))
+          disk.open(`${root}/${path}`, { mode: "create" }).close();
+        disk.syncDirectory(root);
+      });
+      done(error);
     },
     putFile(path, localPath, done) {
       const error = catchError(() => {

@@ -17,7 +17,7 @@ import { TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import { fileSizeBytes } from "../../io/io.ts";
-import { TaskScope, waitFor } from "../../io/task.ts";
+import { Condition, TaskScope, waitFor } from "../../io/task.ts";
 import type { MemberRecord } from "../../state/members.ts";
 import { type ContentSummary, summarize } from "../../state/mvcc/content-summary.ts";
 import { KeyIndex } from "../../state/mvcc/key-index.ts";
@@ -27,10 +27,12 @@ import { RequestField } from "../../wire/internal-raft-request.ts";
 import { RpcError } from "../../wire/status.ts";
 import type { Member } from "../member/member.ts";
 import { textResponse } from "../peer-http.ts";
-import { backupName } from "./backup-files.ts";
+import { ownerName } from "./backup-files.ts";
 import { BackupSource } from "./backup-source.ts";
+import { directoryStore, type ListDirectory } from "./backup-store.ts";
 import { Backups } from "./backups.ts";
 import { DiskReserve } from "./disk-reserve.ts";
+import { PlaintextGuard } from "./encryption.ts";
 import { listSynchronously } from "./subsystem.ts";
 import { MemberTimeline } from "./timeline.ts";
 
@@ -50,8 +52,6 @@ class Harness {
   /** While set, the backup directory does not respond, and callers queue here. */
   blockedCallers: (() => void)[] | undefined;
   clockAheadMs = 0;
-  /** Identifies the data directory. */
-  directory = { inode: "131", createdNs: "1000" };
   readonly #random = new SimRandom(1);
 
   constructor() {
@@ -84,11 +84,15 @@ class Harness {
       memberId: member.id,
       state,
       backend,
-      raft: { lead: member.id },
+      raft: { lead: member.id, lastIndex: backend.appliedIndex },
       readyOrWait: (waiter) => member.reads.readyOrWait(waiter),
       consistency: member.consistency,
     });
-    const backups = new Backups({
+    const listDirectory: ListDirectory = (path, done) => {
+      if (this.blockedCallers === undefined) list(path, done);
+      else this.blockedCallers.push(() => list(path, done));
+    };
+    const common = {
       tasks: this.tasks,
       dataDir: { records },
       mvcc,
@@ -97,32 +101,28 @@ class Harness {
       clock,
       disk,
       clusterId,
-      memberId: 0xan,
-      log: { ...silentLogger, error: (_, fields) => void this.errorLogs.push(fields?.["error"]) },
+      memberId: member.id,
+      owner: ownerName(clusterId, 0xan),
+      random: this.#random,
+      peerStatus: member.peerStatus,
       options: { ...backup, keepCount },
       source,
-      timeline: new MemberTimeline({
-        clock,
-        source,
-        clusterId,
-        memberId: 0xan,
-        random: this.#random,
-        log: silentLogger,
-        dataDir: { records },
-        peerStatus: member.peerStatus,
-        revision: mvcc.currentRevision,
-        identifyFile: () => this.directory,
-      }),
+      store: directoryStore(disk, listDirectory, "/backups"),
+    };
+    const backups = new Backups({
+      ...common,
+      log: { ...silentLogger, error: (_, fields) => void this.errorLogs.push(fields?.["error"]) },
+      timeline: new MemberTimeline({ ...common, log: silentLogger }),
+      plaintext: new PlaintextGuard(common),
+      changed: new Condition(),
+      archiver: undefined,
+      workDirectory: "/backups",
       measureBackups: (names, done) =>
         done(
           names
             .map((name) => `/backups/${name}`)
             .map((path) => (disk.exists(path) ? fileSizeBytes(disk, path) : -1)),
         ),
-      listDirectory: (path, done) => {
-        if (this.blockedCallers === undefined) list(path, done);
-        else this.blockedCallers.push(() => list(path, done));
-      },
     });
     backups.start();
     return backups;
@@ -135,7 +135,7 @@ class Harness {
   /** Waits until there have been more than `count` attempts. Returns the last error, or null. */
   attempt(backups: Backups, count = attemptsOf(backups)): string | null {
     assert.ok(this.cluster.world.runUntil(() => attemptsOf(backups) > count, 2 * INTERVAL_MS));
-    return backups.lastFailure;
+    return backups.health().lastError || null;
   }
 
   runFor(durationMs: number): void {
@@ -143,8 +143,22 @@ class Harness {
   }
 
   names(): string[] {
-    return this.disk.list("/backups").sort();
+    return backupNames(this.disk);
   }
+}
+
+/** Leaves out the claims. */
+function backupNames(disk: SimDisk): string[] {
+  return disk
+    .list("/backups")
+    .filter((name) => !name.startsWith("."))
+    .sort();
+}
+
+function ageSeconds(backups: Backups): number {
+  const { ageMs } = backups.health();
+  assert.ok(ageMs >= 0, "there is no backup");
+  return ageMs / 1000;
 }
 
 function attemptsOf({ results }: Backups): number {
@@ -160,11 +174,11 @@ function restoreLatest(cluster: TestCluster, at: number): ContentSummary {
 test("the first backup is taken at startup, then one per interval, and old ones are deleted", () => {
   const harness = new Harness();
   const backups = harness.start();
-  assert.ok(Number.isNaN(backups.ageSeconds));
+  assert.equal(backups.health().ageMs, -1);
   for (let round = 0; round < 5; round++) {
     harness.runFor(INTERVAL_MS / 2);
     harness.write();
-    assert.ok(backups.ageSeconds <= 301, `${backups.ageSeconds}`);
+    assert.ok(ageSeconds(backups) <= 301, `${ageSeconds(backups)}`);
     harness.runFor(INTERVAL_MS / 2);
   }
   harness.runFor(MINUTE_MS);
@@ -196,7 +210,7 @@ for (const isLearner of [false, true]) {
     const joined = { memberId, clusterId: leader.clusterId, members: members! };
     const backups = cluster.start(4, { joined, backup }).backups!;
     assert.ok(cluster.until(() => attemptsOf(backups) > 0));
-    assert.equal(backups.latest?.keyCount, 20, backups.lastFailure ?? "");
+    assert.equal(backups.latest?.keyCount, 20, backups.health().lastError);
     assert.deepEqual(restoreLatest(cluster, 4), summarize(leader.mvcc));
   });
 }
@@ -205,11 +219,11 @@ test("a member without a quorum reports that, and takes the backup when the quor
   const cluster = new TestCluster({ size: 3 });
   const backups = cluster.start(1, { backup }).backups!;
   cluster.world.runFor(6 * MINUTE_MS);
-  assert.match(backups.lastFailure ?? "", /has not caught up with a leader within 5/);
+  assert.match(backups.health().lastError, /has not caught up with a leader within 5/);
   assert.equal(backups.latest, undefined);
   cluster.start(2);
   assert.ok(cluster.until(() => backups.latest !== undefined));
-  assert.equal(backups.lastFailure, null);
+  assert.equal(backups.health().lastError, "");
 });
 
 test("a member that has diverged from its peers takes no backup, but its peers do", () => {
@@ -222,9 +236,9 @@ test("a member that has diverged from its peers takes no backup, but its peers d
   const { latest } = diverged!;
   cluster.member(1).mvcc.checksums.set(0, 0);
   cluster.world.runFor(20_000);
-  assert.match(diverged!.lastFailure ?? "", /does not match a majority of its peers/);
+  assert.match(diverged!.health().lastError, /does not match a majority of its peers/);
   assert.equal(diverged!.latest, latest);
-  assert.equal(healthy!.lastFailure, null);
+  assert.equal(healthy!.health().lastError, "");
 });
 
 test("backups under constant write load match the member exactly", () => {
@@ -255,7 +269,7 @@ test("backups succeed under light, steady writes while a host does not respond",
   }
   for (const { backups } of [leader, follower!]) {
     assert.equal(backups!.results.with("failed").value, 0);
-    assert.ok(backups!.ageSeconds < 15, `${backups!.ageSeconds}`);
+    assert.ok(ageSeconds(backups!) < 15, `${ageSeconds(backups!)}`);
   }
 });
 
@@ -281,7 +295,7 @@ test("a member that was restored with a bumped revision takes valid backups", ()
   restoreMember(cluster.world, machine, backupOf(20), cluster.optionsOf(1), { bumpRevision: 1e9 });
   const backups = cluster.start(1).backups!;
   assert.ok(cluster.until(() => attemptsOf(backups) > 0));
-  assert.match(backups.latest?.name ?? backups.lastFailure!, /-r1000000021-k9-/);
+  assert.match(backups.latest?.name ?? backups.health().lastError, /-r1000000021-k9-/);
 });
 
 test("after a restart, the last backup is known and the next is taken when it is due", () => {
@@ -291,7 +305,7 @@ test("after a restart, the last backup is known and the next is taken when it is
   harness.stop();
   harness.runFor(INTERVAL_MS / 4);
   const second = harness.start();
-  assert.ok(second.ageSeconds >= 150 && second.ageSeconds < 155, `${second.ageSeconds}`);
+  assert.ok(ageSeconds(second) >= 150 && ageSeconds(second) < 155, `${ageSeconds(second)}`);
   assert.deepEqual([second.latest?.revision, second.latest?.keyCount], [2, 1]);
   harness.runFor(INTERVAL_MS / 2);
   assert.equal(harness.names().length, 1);
@@ -312,7 +326,7 @@ test("the newest backup is replaced if it is truncated, even while the member is
   harness.runFor(2 * MINUTE_MS);
   assert.deepEqual(harness.errorLogs, [`the backup ${name} has been truncated or overwritten`]);
   assert.notEqual(backups.latest!.name, name);
-  assert.equal(backups.lastFailure, null);
+  assert.equal(backups.health().lastError, "");
 });
 
 test("after the clock was ahead, the wrongly dated backups are deleted first", () => {
@@ -326,7 +340,7 @@ test("after the clock was ahead, the wrongly dated backups are deleted first", (
   const next = (): string => {
     harness.write();
     harness.runFor(INTERVAL_MS);
-    assert.ok(backups.ageSeconds > 200 && backups.ageSeconds < 600, `${backups.ageSeconds}`);
+    assert.ok(ageSeconds(backups) > 200 && ageSeconds(backups) < 600, `${ageSeconds(backups)}`);
     return backups.latest!.name;
   };
   const first = next();
@@ -343,7 +357,7 @@ test("after a restart, a backup that is dated in the future does not delay the n
   harness.stop();
   harness.clockAheadMs = 0;
   const second = harness.start();
-  assert.ok(Number.isNaN(second.ageSeconds));
+  assert.equal(second.health().ageMs, -1);
   harness.runFor(MINUTE_MS);
   assert.equal(harness.names().length, 2);
 });
@@ -358,40 +372,20 @@ test("a cluster with a new ID, as after a restore, keeps the backups of the old 
   assert.deepEqual(harness.names(), [old.latest!.name, restored.latest!.name]);
 });
 
-for (const [change, directory, isCopy] of [
-  ["was copied", { inode: "132", createdNs: "2000" }, true],
-  ["was copied to the same inode of another disk", { inode: "131", createdNs: "2000" }, true],
-  ["was copied to a disk without creation times", { inode: "132", createdNs: "" }, true],
-  ["has a new inode number after a reboot", { inode: "132", createdNs: "1000" }, false],
-] as const) {
-  test(`a data directory that ${change} ${isCopy ? "keeps" : "deletes"} the earlier backups`, () => {
-    const harness = new Harness();
-    const original = harness.start();
-    assert.equal(harness.attempt(original), null);
-    harness.stop();
-    harness.directory = directory;
-    const next = harness.start({ keepCount: 1 });
-    assert.deepEqual([harness.attempt(next), harness.attempt(next)], [null, null]);
-    assert.deepEqual(harness.names(), [
-      ...(isCopy ? [original.latest!.name] : []),
-      next.latest!.name,
-    ]);
-  });
-}
-
-test("backups from a clone of the disk, and those without a timeline, are not deleted", () => {
+test("after a restart, nothing is deleted until a running original would have objected", () => {
   const harness = new Harness();
-  const backups = harness.start({ keepCount: 1 });
-  assert.equal(harness.attempt(backups), null);
-  const { unixMs, ...latest } = backups.latest!;
-  const others = [
-    "c-a-19990101T000000Z-r1-k1.db",
-    backupName("c-a-", { ...latest, unixMs: unixMs + MINUTE_MS }),
-  ];
-  for (const name of others) harness.disk.open(`/backups/${name}`, { mode: "create" }).close();
-  harness.write();
-  assert.deepEqual([harness.attempt(backups), harness.attempt(backups)], [null, null]);
-  assert.deepEqual(harness.names(), [...others, backups.latest!.name]);
+  const first = harness.start();
+  assert.equal(harness.attempt(first), null);
+  harness.stop();
+  harness.runFor(INTERVAL_MS);
+  const withoutTimeline = "c-a-19990101T000000Z-r1-k1.db";
+  harness.disk.open(`/backups/${withoutTimeline}`, { mode: "create" }).close();
+  const second = harness.start({ keepCount: 1 });
+  harness.runFor(2.9 * MINUTE_MS);
+  assert.deepEqual(harness.names(), [withoutTimeline, first.latest!.name, second.latest!.name]);
+  harness.runFor(1.5 * MINUTE_MS);
+  assert.deepEqual(harness.names(), [withoutTimeline, second.latest!.name]);
+  assert.equal(harness.disk.list("/backups").length, 3, "only the latest claim remains");
 });
 
 test("a backup that fails verification is reported and deleted, and the good ones are kept", () => {
@@ -455,7 +449,7 @@ for (const isCompressible of [true, false]) {
     const { name } = backups.latest!;
     assert.deepEqual(harness.names(), [name]);
     assert.match(name, isCompressible ? /\.db\.gz$/ : /\.db$/);
-    assert.equal(backups.latestBytes < 2_000_000, isCompressible);
+    assert.equal(backups.latest!.sizeBytes! < 2_000_000, isCompressible);
     const restored = summarizeBackup(harness.disk, `/backups/${name}`);
     assert.deepEqual(restored, summarize(harness.member.mvcc));
   });
@@ -488,7 +482,7 @@ test("a backup that has disappeared is no longer reported, and is replaced", () 
   assert.ok(harness.cluster.world.runUntil(() => backups.latest === undefined, MINUTE_MS + 1000));
   harness.runFor(1000);
   assert.match(`${harness.errorLogs[0]}`, /has disappeared from the destination/);
-  assert.deepEqual([backups.latest, backups.ageSeconds], [undefined, Number.NaN]);
+  assert.deepEqual([backups.latest, backups.health().ageMs], [undefined, -1]);
   harness.disk.availableBytes = Number.POSITIVE_INFINITY;
   assert.equal(harness.attempt(backups), null);
   assert.equal(harness.names().length, 1);
@@ -512,7 +506,7 @@ test("deleted backups are reported for an hour, although they were replaced imme
   cluster.world.runFor(1000);
   disk.remove("/backups");
   cluster.world.runFor(MINUTE_MS + 1000);
-  assert.equal(disk.list("/backups").length, 1);
+  assert.equal(backupNames(disk).length, 1);
   cluster.world.runFor(58 * MINUTE_MS);
   assert.deepEqual(problems(), ["m1's backups have disappeared from the destination"]);
   cluster.world.runFor(3 * MINUTE_MS);
@@ -526,11 +520,11 @@ test("a loss is reported even if the next backup precedes the next check", () =>
   });
   const backups = cluster.member(1).backups!;
   cluster.world.runFor(15_000);
-  assert.equal(backups.lostAgoMs, 0);
+  assert.equal(backups.health().lostAgoMs, 0);
   cluster.world.machine(1n).disk.remove("/backups");
   cluster.world.runFor(2 * MINUTE_MS);
-  assert.ok(backups.lostAgoMs > 0);
-  assert.equal(backups.lastFailure, null);
+  assert.ok(backups.health().lostAgoMs > 0);
+  assert.equal(backups.health().lastError, "");
 });
 
 test("a loss is noticed while an attempt waits for a quorum", () => {
@@ -543,7 +537,7 @@ test("a loss is noticed while an attempt waits for a quorum", () => {
   for (const at of [2, 3]) cluster.kill(at);
   cluster.world.runFor(20_000);
   cluster.world.machine(1n).disk.remove("/backups");
-  assert.ok(cluster.until(() => backups.lostAgoMs > 0));
+  assert.ok(cluster.until(() => backups.health().lostAgoMs > 0));
   assert.equal(backups.latest, undefined);
 });
 
@@ -555,7 +549,7 @@ for (const directory of ["/backups", "/elsewhere"]) {
     cluster.world.machine(1n).disk.remove("/backups");
     const backups = cluster.start(1, { backup: { ...backup, directory } }).backups!;
     assert.ok(cluster.until(() => backups.latest !== undefined));
-    assert.equal(backups.lostAgoMs > 0, directory === "/backups");
+    assert.equal(backups.health().lostAgoMs > 0, directory === "/backups");
   });
 }
 
@@ -567,11 +561,14 @@ test("a destination that stops responding between two backups is reported until 
   const queue: (() => void)[] = [];
   harness.blockedCallers = queue;
   harness.runFor(2 * MINUTE_MS + 1000);
-  assert.match(backups.lastFailure ?? "", /failed to check that the newest backup exists/);
-  assert.ok(backups.uncheckedMs > 2 * MINUTE_MS);
+  assert.match(backups.health().lastError, /failed to check that the newest backup exists/);
+  assert.ok(backups.health().uncheckedMs > 2 * MINUTE_MS);
   harness.blockedCallers = undefined;
   for (const done of queue) done();
-  assert.deepEqual([backups.lastFailure, backups.uncheckedMs, attemptsOf(backups)], [null, 0, 1]);
+  assert.deepEqual(
+    [backups.health().lastError, backups.health().uncheckedMs, attemptsOf(backups)],
+    ["", 0, 1],
+  );
 });
 
 for (const isRestored of [true, false]) {
@@ -579,6 +576,7 @@ for (const isRestored of [true, false]) {
     const cluster = TestCluster.started({ size: 1, options: { backup } });
     cluster.putMany(cluster.member(1), 2);
     cluster.world.runFor(15_000);
+    const { timeline } = cluster.member(1).backups!.health();
     cluster.kill(1);
     const machine = cluster.world.machine(1n);
     if (isRestored) {
@@ -588,7 +586,7 @@ for (const isRestored of [true, false]) {
     } else await runForceNewCluster(cluster, 1);
     const { backups, mvcc } = cluster.start(1);
     assert.ok(cluster.until(() => backups!.latest !== undefined));
-    assert.ok(backups!.isLatestSinceStartup);
+    assert.notEqual(backups!.latest!.base!.timeline, timeline);
     assert.deepEqual(restoreLatest(cluster, 1), summarize(mvcc));
   });
 }
@@ -596,7 +594,7 @@ for (const isRestored of [true, false]) {
 test("a backup that no peer can confirm does not displace the previous one", () => {
   const options = { backup: { ...backup, intervalMs: 5000, keepCount: 1 }, consistencyCheckMs: 0 };
   const cluster = TestCluster.started({ size: 3, options });
-  const namesOf = (at: number): string[] => cluster.world.machine(BigInt(at)).disk.list("/backups");
+  const namesOf = (at: number): string[] => backupNames(cluster.diskOf(at));
   cluster.world.runFor(7000);
   assert.equal(namesOf(1).length, 1);
   // Like members that run etcd, the peers report no checksums.
@@ -605,7 +603,7 @@ test("a backup that no peer can confirm does not displace the previous one", () 
       respond(textResponse(404, "")),
     );
   cluster.world.runFor(15_000);
-  assert.deepEqual([cluster.member(1).backups!.lastFailure, namesOf(1).length], [null, 2]);
+  assert.deepEqual([cluster.member(1).backups!.health().lastError, namesOf(1).length], ["", 2]);
   assert.match(cluster.member(1).backups!.latest!.name, /-uncompared\.db/);
 });
 
@@ -619,8 +617,8 @@ test("a member takes no backup while it cannot compare its data with a majority"
   t.mock.method(consistency, "compareWithEachPeer", () =>
     waitFor<unknown>((resume) => resume(new Map())),
   );
-  assert.ok(cluster.until(() => backups!.lastFailure !== null));
-  assert.match(backups!.lastFailure!, /could not be compared with a majority/);
+  assert.ok(cluster.until(() => backups!.health().lastError !== ""));
+  assert.match(backups!.health().lastError, /could not be compared with a majority/);
 });
 
 for (const operation of ["write", "close"] as const) {
@@ -644,10 +642,10 @@ for (const operation of ["write", "close"] as const) {
     const backups = harness.start();
     assert.equal(harness.attempt(backups), full.message);
     assert.deepEqual(harness.names(), []);
-    assert.ok(Number.isNaN(backups.ageSeconds));
+    assert.equal(backups.health().ageMs, -1);
     harness.disk.open = open;
     harness.runFor(MINUTE_MS);
-    assert.deepEqual([backups.lastFailure, harness.names().length], [null, 1]);
+    assert.deepEqual([backups.health().lastError, harness.names().length], ["", 1]);
   });
 }
 
@@ -701,7 +699,7 @@ test("partial files from a crash are deleted, but not another timeline's or the 
   assert.equal(harness.attempt(backups), null);
   harness.stop();
   const { name } = backups.latest!;
-  const kept = [name, `${name}.keep`, `${name.replace(backups.timeline, "abc")}.part`];
+  const kept = [name, `${name}.keep`, `${name.replace(backups.health().timeline, "abc")}.part`];
   for (const added of [...kept.slice(1), `${name}.part`, name.replace(".gz", ".part")]) {
     harness.disk.open(`/backups/${added}`, { mode: "create" }).close();
   }
@@ -727,7 +725,7 @@ test("a member that was paused does not blame the directory", () => {
   const backups = harness.start();
   harness.cluster.world.machine(1n).pause(2 * MINUTE_MS);
   harness.runFor(2 * MINUTE_MS + 1000);
-  assert.equal(backups.lastFailure, null);
+  assert.equal(backups.health().lastError, "");
 });
 
 test("a write that hangs is reported, and does not prevent a defragmentation", () => {
@@ -759,9 +757,9 @@ test("a write that hangs is reported, and does not prevent a defragmentation", (
   member.defragmenter.request(() => {});
   harness.runFor(MINUTE_MS);
   assert.ok(member.backend.sizeBytes < 100 << 10, `${member.backend.sizeBytes} bytes are left`);
-  assert.match(backups.lastFailure ?? "", /^\/backups has not responded within/);
+  assert.match(backups.health().lastError, /^\/backups has not responded within/);
   resume!();
-  assert.ok(cluster.until(() => backups.lastFailure === null));
+  assert.ok(cluster.until(() => backups.health().lastError === ""));
   assert.deepEqual(harness.names(), [backups.latest!.name]);
 });
 
@@ -798,7 +796,7 @@ test("a member that stops at any point of a backup releases its database and its
   const { disk } = cluster.world.machine(BigInt(at));
   disk.makeDirectory("/backups");
   cluster.stop(at);
-  for (let eventCount = 0; disk.list("/backups").length === 0; eventCount += 3) {
+  for (let eventCount = 0; backupNames(disk).length === 0; eventCount += 3) {
     // Starting fails if the previous member has left the database locked.
     const { backend } = cluster.start(at, { backup, scrubIntervalMs: 0 });
     assert.ok(cluster.until(() => backend.readTxCount > 1));

@@ -7,7 +7,7 @@ import { test } from "node:test";
 import { CONTINUOUS_BACKUP } from "../../../test/simulation/features/archive.ts";
 import { TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { backupName, parseBackupName } from "./backup-files.ts";
-import { planFormerMemberCleanup } from "./former-members.ts";
+import { planRetention } from "./retention.ts";
 
 const MINUTE_MS = 60_000;
 const DAY_MS = 24 * 60 * MINUTE_MS;
@@ -22,16 +22,16 @@ function idleCluster(): TestCluster {
   return cluster;
 }
 
-test("an idle member makes four requests a minute, and its recovery point stays current", async () => {
+test("an idle member makes six requests a minute, and its recovery point stays current", async () => {
   const cluster = idleCluster();
-  const { archiver, clock } = cluster.member(1);
+  const { backups, clock } = cluster.member(1);
   cluster.archive.bucket.requestCounts = { list: 0, put: 0, remove: 0 };
   for (let elapsedMs = 0; elapsedMs < 10 * MINUTE_MS; elapsedMs += 1000) {
     cluster.world.runFor(1000);
-    assert.ok(archiver!.health().ageMs < 10_000);
+    assert.ok(backups!.health().archive!.ageMs < 10_000);
   }
   const { list, put, remove } = cluster.archive.bucket.requestCounts;
-  assert.ok(list <= 20 && put <= 11 && remove <= 11, `${list}, ${put}, ${remove}`);
+  assert.ok(list <= 40 && put <= 11 && remove <= 11, `${list}, ${put}, ${remove}`);
   assert.equal(await cluster.archive.restore({ unixMs: clock.wallMs() - 65_000 }), 3);
   // The next write is archived as promptly as ever, together with the idle time before it.
   const beforeWriteMs = clock.wallMs() - 1;
@@ -44,7 +44,9 @@ test("an idle member makes four requests a minute, and its recovery point stays 
 test("an idle member notices that its uploads fail", () => {
   const cluster = idleCluster();
   cluster.archive.bucket.status = "down";
-  assert.ok(cluster.world.runUntil(() => cluster.member(1).archiver!.health().failing, 95_000));
+  assert.ok(
+    cluster.world.runUntil(() => cluster.member(1).backups!.health().archive!.failing, 95_000),
+  );
 });
 
 test("a removed member's files remain for one retention period, and other members' forever", async () => {
@@ -71,7 +73,7 @@ test("a removed member's files remain for one retention period, and other member
   assert.ok(countFiles(removed!.id) > 0);
   writeFor(80_000);
   assert.deepEqual([countFiles(removed!.id), countFiles(stopped!.id)], [0, stoppedCount]);
-  assert.ok(cluster.running.every(({ backups }) => backups!.lostAgoMs === 0));
+  assert.ok(cluster.running.every(({ backups }) => backups!.health().lostAgoMs === 0));
   assert.equal(await cluster.archive.restore(), leader.mvcc.currentRevision);
 });
 
@@ -85,11 +87,19 @@ function namesAfterOneYear(lifetimeDays: number, revisionOn: (day: number) => nu
     const [timeline, revision] = ["ab", revisionOn(day)];
     const base = { timeline, index: day, checksum: 0 };
     names.push(backupName(prefix, { unixMs: wallMs, revision, keyCount: 1, base }));
-    const own = names.flatMap((name) => parseBackupName(prefix, name) ?? []);
-    const owners = Array.from({ length: generation }, (_, earlier) => `c-${earlier}`);
-    const input = { names, timeline, owners, own, keepCount: 7, spacingMs: DAY_MS, wallMs };
-    const expiredNames = planFormerMemberCleanup(input)?.expiredNames ?? [];
-    names = names.filter((name) => !expiredNames.includes(name));
+    const newest = parseBackupName(prefix, names.at(-1)!)!;
+    const formerOwners = Array.from({ length: generation }, (_, earlier) => `c-${earlier}`);
+    const options = { keepCount: 7, intervalMs: DAY_MS };
+    const owner = `c-${generation}`;
+    const { formerNames } = planRetention({
+      names,
+      newest,
+      claim: "",
+      owner,
+      formerOwners,
+      options,
+    });
+    names = names.filter((name) => !formerNames.includes(name));
   }
   return names;
 }

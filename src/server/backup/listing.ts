@@ -1,25 +1,72 @@
-// Lists what a member's backup destination can restore, for Admin.BackupList. It reads the same
-// catalog as a restore, so it cannot list a file that has disappeared. No restorable period
-// starts at a backup that is known to be corrupted.
+// Lists what a destination can restore, and with which key, for `etcdutl backup list` and for
+// Admin.BackupList. It reads the same catalog as a restore, and judges a file by the same rule as
+// the member that reports it (`stateOf`).
 
+import { KeyedSet } from "../../base/keyed-map.ts";
 import type { Clock } from "../../io/io.ts";
 import { type Task, toPromise, waitFor } from "../../io/task.ts";
-import type { BackupListResponseInit } from "../../wire/generated/messages/quorate.ts";
-import { readCatalog, recoverableRanges } from "./archive-catalog.ts";
-import { type BackupStore, listNames } from "./backup-store.ts";
-import type { StoredSizes } from "./stored-sizes.ts";
+import type { ListedBackup, RestorablePeriod } from "../../wire/generated/messages/quorate.ts";
+import {
+  type RecoverableRange,
+  readCatalog,
+  recoverableRanges,
+  type Timeline,
+} from "./archive-catalog.ts";
+import { stateOf } from "./backup-files.ts";
+import { type BackupStore, listNames, type MeasureFiles } from "./backup-store.ts";
+import { recipientsText } from "./encryption.ts";
 
 const MAX_LISTED_BACKUPS = 1000;
+/** Per member. The summaries describe older directories, because S3 charges for every listing. */
+const MAX_LISTED_DIRECTORIES = 16;
 /** Shorter than the time that a peer or the console waits for the result. */
 const LISTING_TIMEOUT_MS = 7000;
 
-type Listing = Pick<BackupListResponseInit, "backups" | "periods">;
+/** A range that one key restores, and that starts at no backup that is known to be corrupted. */
+export interface RestorableRange extends RecoverableRange {
+  readonly timeline: Timeline;
+  readonly recipients: string;
+}
+
+/** Returns the backups newest first. `measure` is like `MeasureFiles`. */
+export async function findRestorable(
+  timelines: readonly Timeline[],
+  measure: (names: string[]) => Promise<number[]>,
+): Promise<{ backups: ListedBackup[]; ranges: RestorableRange[] }> {
+  const files = timelines.flatMap(({ backups }) => backups).sort((a, b) => b.unixMs - a.unixMs);
+  const sizes = await measure(files.map(({ name }) => name));
+  const backups = files.map((file, at) => {
+    const { name, unixMs, revision, sizeBytes: verifiedSizeBytes = 0 } = file;
+    const sizeBytes = sizes[at] ?? -1;
+    const [state, recipients] = [stateOf(file, sizeBytes), recipientsText(file)];
+    return { name, unixMs, revision, sizeBytes, state, verifiedSizeBytes, recipients };
+  });
+  const corrupted = new Set(files.filter((_, at) => backups[at]!.state === "corrupted"));
+  const ranges = timelines.flatMap((timeline) => {
+    const intact = timeline.backups.filter((file) => !corrupted.has(file));
+    return [...new KeyedSet(intact.map(({ key }) => key ?? ""))].flatMap((label) => {
+      const hasKey = ({ key = "" }: { readonly key?: string | undefined }): boolean =>
+        key === label;
+      const files = { backups: intact.filter(hasKey), runs: timeline.runs.filter(hasKey) };
+      return recoverableRanges({ ...timeline, ...files }).map((range) => ({
+        ...range,
+        timeline,
+        recipients: recipientsText(range.firstBackup),
+      }));
+    });
+  });
+  return { backups, ranges };
+}
+
+interface Listing {
+  readonly backups: ListedBackup[];
+  readonly periods: RestorablePeriod[];
+}
 
 interface ListingDeps {
   readonly clock: Pick<Clock, "after">;
-  readonly clusterId: bigint;
   readonly store: Pick<BackupStore, "list">;
-  readonly sizes: Pick<StoredSizes, "check">;
+  readonly measureBackups: MeasureFiles;
 }
 
 export class BackupListing {
@@ -60,26 +107,22 @@ export class BackupListing {
   }
 
   async #list(): Promise<Listing> {
-    const { store, sizes, clusterId } = this.#deps;
-    const catalog = await readCatalog({ list: (path) => toPromise(listNames(store, path)) });
-    const timelines = catalog.filter((timeline) => BigInt(`0x${timeline.clusterId}`) === clusterId);
-    const files = timelines
-      .flatMap((timeline) => timeline.backups)
-      .sort((a, b) => b.unixMs - a.unixMs)
-      .slice(0, MAX_LISTED_BACKUPS);
-    const checks = await toPromise(sizes.check(files.map(({ name }) => name)));
-    const backups = files.map((file, i) => ({ ...file, ...checks[i]! }));
-    const corrupted = new Set(files.filter((_, i) => checks[i]!.state === "corrupted"));
-    const periods = timelines.flatMap((timeline) =>
-      recoverableRanges({
-        ...timeline,
-        backups: timeline.backups.filter((file) => !corrupted.has(file)),
-      })
-        .flatMap((range) => range.periods)
-        .map(({ fromMs, toMs }) => ({ timeline: timeline.id, fromUnixMs: fromMs, toUnixMs: toMs })),
+    const { store, measureBackups } = this.#deps;
+    const source = { list: (path: string) => toPromise(listNames(store, path)) };
+    const timelines = await readCatalog(source, undefined, { listedCount: MAX_LISTED_DIRECTORIES });
+    const { backups, ranges } = await findRestorable(timelines, (names) =>
+      toPromise(waitFor((done) => measureBackups(names, done))),
+    );
+    const periods = ranges.flatMap(({ periods, timeline: { id }, recipients }) =>
+      periods.map(({ fromMs, toMs }) => ({
+        timeline: id,
+        fromUnixMs: fromMs,
+        toUnixMs: toMs,
+        recipients,
+      })),
     );
     return {
-      backups,
+      backups: backups.slice(0, MAX_LISTED_BACKUPS),
       periods: periods.sort((a, b) => b.toUnixMs - a.toUnixMs).slice(0, MAX_LISTED_BACKUPS),
     };
   }

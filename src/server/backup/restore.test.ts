@@ -12,7 +12,7 @@ import {
 import { TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { overrideLimits } from "../../../test/support/override-limits.ts";
 import { MAX_STEPS_PER_SLICE } from "../../io/job-queue.ts";
-import { attempt, sleep, TaskScope } from "../../io/task.ts";
+import { attempt, TaskScope } from "../../io/task.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { encodeInternalAuthenticateRequest } from "../../wire/generated/messages/raft-internal.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
@@ -382,7 +382,7 @@ test("a shutdown retries a failed upload, but does not wait for a broken destina
     writeRound(cluster);
     archive.bucket.status = "down";
     cluster.put(cluster.leader!, "key", "last");
-    assert.ok(cluster.until(() => cluster.member(1).archiver!.health().lastError !== ""));
+    assert.ok(cluster.until(() => cluster.member(1).backups!.health().archive!.lastError !== ""));
     archive.bucket.status = status;
     const startMs = world.nowMs;
     cluster.stop(1);
@@ -391,7 +391,7 @@ test("a shutdown retries a failed upload, but does not wait for a broken destina
   }
 });
 
-test("a timeline that has forked is not restored", async () => {
+test("a timeline that has forked is not restored, even without its claims", async () => {
   // With the same seed, the second cluster is like a copy of the first one's data directory.
   const [cluster, copy] = [
     TestCluster.started({ size: 1, archive: true }),
@@ -403,7 +403,7 @@ test("a timeline that has forked is not restored", async () => {
   assert.ok(copy.awaitReady());
   writeRound(copy, "new");
   for (const [path, bytes] of copy.archive.bucket.files)
-    cluster.archive.bucket.files.set(path, bytes);
+    if (!path.startsWith(".")) cluster.archive.bucket.files.set(path, bytes);
   await assert.rejects(cluster.archive.restore({ revision: 4 }), /contains two histories/);
   assert.match((await verify(cluster)).join(), /contains two histories/);
 });
@@ -482,7 +482,7 @@ test("the recovery point keeps aging after the wall clock steps backward", () =>
   cluster.put(cluster.leader!, "key", "value");
   cluster.world.machine(1n).clock.skewMs = -3_600_000;
   cluster.world.runFor(40_000);
-  const { ageMs, failing } = cluster.member(1).archiver!.health();
+  const { ageMs, failing } = cluster.member(1).backups!.health().archive!;
   assert.ok(failing && ageMs >= 40_000 && ageMs < 50_000, `the age is ${ageMs} ms`);
 });
 
@@ -496,7 +496,10 @@ test("a segment that was queued before a backward clock step reports its true ag
   const uploadedBefore = archiver.uploadedBytes.value;
   cluster.archive.bucket.status = "up";
   assert.ok(cluster.until(() => archiver.uploadedBytes.value > uploadedBefore));
-  assert.ok(archiver.health().ageMs > 30_000, `the age is ${archiver.health().ageMs} ms`);
+  assert.ok(
+    cluster.member(1).backups!.health().archive!.ageMs > 30_000,
+    `the age is ${cluster.member(1).backups!.health().archive!.ageMs} ms`,
+  );
 });
 
 test("a hanging destination degrades the status, bounds the queue, and delays no write", async () => {
@@ -528,7 +531,7 @@ test("a hanging destination degrades the status, bounds the queue, and delays no
   assert.match(reports[0]!, /continuous-backup-failing/);
   cluster.archive.bucket.status = "up";
   cluster.archive.awaitArchived();
-  assert.equal(member.archiver!.health().failing, false);
+  assert.equal(member.backups!.health().archive!.failing, false);
   assert.equal(recoverableRanges((await readCatalog(cluster.archive.bucket))[0]!).length, 2);
   assert.equal(await cluster.archive.restore(), 201);
   await assert.rejects(
@@ -552,14 +555,15 @@ test("a healthy destination is not blamed for the wait for a full backup", () =>
   // This seals a second segment, which overflows the queue.
   archiver.onSnapshotInstalled();
   cluster.archive.bucket.status = "up";
-  assert.ok(cluster.until(() => archiver.needsFullBackup));
-  assert.ok(cluster.until(() => !archiver.needsFullBackup));
-  assert.match(archiver.health().lastError, /^recovering .*waiting for a full backup/);
+  const health = () => cluster.member(1).backups!.health().archive!;
+  assert.ok(cluster.until(() => health().lastError === "waiting for a full backup"));
+  assert.ok(cluster.until(() => health().lastError !== "waiting for a full backup"));
+  assert.equal(health().lastError, "");
   cluster.archive.awaitArchived();
   cluster.archive.bucket.status = "hanging";
   cluster.put(cluster.leader!, "key", "value");
   cluster.world.runFor(35_000);
-  assert.match(archiver.health().lastError, /^the destination is slow/);
+  assert.match(cluster.member(1).backups!.health().archive!.lastError, /^the destination is slow/);
 });
 
 test("retention deletes only segments that precede the oldest full backup", async () => {
@@ -667,10 +671,10 @@ test("full backups after gaps do not displace the scheduled ones", async () => {
 
 /** Restores the recovery point that a member reports, from only that member's files. */
 async function restoreReportedPoint(cluster: TestCluster, at: number): Promise<number> {
-  const { id, archiver } = cluster.member(at);
+  const { id, backups } = cluster.member(at);
   const { files } = cluster.archive.bucket;
   for (const path of files.keys()) if (!path.includes(id.toString(16))) files.delete(path);
-  return cluster.archive.restore({ revision: archiver!.health().revision });
+  return cluster.archive.restore({ revision: backups!.health().archive!.revision });
 }
 
 test("a diverged member archives nothing, and starts a new chain after its repair", async () => {
@@ -684,15 +688,15 @@ test("a diverged member archives nothing, and starts a new chain after its repai
   diverged.mvcc.checksums.set(1, 12345);
   cluster.checks.expectWrongData(at);
   cluster.put(cluster.leader!, "key", "during");
-  assert.ok(cluster.until(() => diverged.archiver!.health().failing));
-  assert.equal(diverged.archiver!.health().ageMs, -1);
+  assert.ok(cluster.until(() => diverged.backups!.health().archive!.failing));
+  assert.equal(diverged.backups!.health().archive!.ageMs, -1);
   assert.ok(
     cluster.until(
       () => cluster.member(at) !== diverged && !cluster.member(at).status.isQuarantined,
     ),
   );
   writeRound(cluster, "after");
-  assert.ok(cluster.member(at).backups!.isLatestSinceStartup);
+  assert.ok(cluster.member(at).backups!.results.with("good").value > 0);
   assert.equal(await restoreReportedPoint(cluster, at), 27);
   assert.deepEqual(await verify(cluster), []);
 });
@@ -738,8 +742,8 @@ test("a member that was wrong in a dispute reports only what can be restored aft
   const uploadedBytes = wrong!.archiver!.uploadedBytes.value;
   assert.ok(cluster.until(() => wrong!.archiver!.uploadedBytes.value > uploadedBytes));
   cluster.crash(at);
-  const { archiver } = cluster.start(at);
-  assert.ok(cluster.until(() => archiver!.health().ageMs >= 0));
+  const { backups } = cluster.start(at);
+  assert.ok(cluster.until(() => backups!.health().archive!.ageMs >= 0));
   assert.equal(await restoreReportedPoint(cluster, at), 8);
 });
 
@@ -749,7 +753,7 @@ for (const size of [1, 3]) {
     cluster.kill(1);
     const { backups } = cluster.start(1);
     cluster.archive.awaitArchived();
-    assert.equal(backups!.isLatestSinceStartup, size === 1);
+    assert.equal(backups!.results.with("good").value > 0, size === 1);
   });
 }
 
@@ -766,9 +770,9 @@ for (const [what, pattern] of [
     for (let round = 0; round < 2; round++) writeRound(cluster);
     const { files } = cluster.archive.bucket;
     const backups = cluster.member(1).backups!;
-    assert.equal(backups.lostAgoMs, 0);
+    assert.equal(backups.health().lostAgoMs, 0);
     for (const path of files.keys()) if (pattern.test(path)) files.delete(path);
-    assert.ok(cluster.until(() => backups.lostAgoMs > 0));
+    assert.ok(cluster.until(() => backups.health().lostAgoMs > 0));
     writeRound(cluster);
     assert.equal(await restoreReportedPoint(cluster, 1), 21);
   });
@@ -784,9 +788,9 @@ test("the search for missing segments continues across directories, and starts o
   for (let round = 0; round < 3; round++) writeRound(cluster);
   const backups = cluster.member(1).backups!;
   cluster.world.runFor(300_000);
-  assert.equal(backups.lostAgoMs, 0);
+  assert.equal(backups.health().lostAgoMs, 0);
   for (const path of files.keys()) if (/-r16-[^/]*\.seg$/.test(path)) files.delete(path);
-  assert.ok(cluster.world.runUntil(() => backups.lostAgoMs > 0, 900_000));
+  assert.ok(cluster.world.runUntil(() => backups.health().lostAgoMs > 0, 900_000));
 });
 
 test("the archive pauses before it uses the disk space of the WAL, and then resumes", () => {
@@ -801,8 +805,11 @@ test("the archive pauses before it uses the disk space of the WAL, and then resu
   const archiver = cluster.member(1).archiver!;
   const uploadedBytes = archiver.uploadedBytes.value;
   cluster.put(cluster.leader!, "key", "value");
-  assert.ok(cluster.until(() => archiver.health().failing));
-  assert.match(archiver.health().lastError, /not enough disk space for continuous backup/);
+  assert.ok(cluster.until(() => cluster.member(1).backups!.health().archive!.failing));
+  assert.match(
+    cluster.member(1).backups!.health().archive!.lastError,
+    /not enough disk space for continuous backup/,
+  );
   assert.equal(archiver.uploadedBytes.value, uploadedBytes);
   disk.availableBytes = Number.POSITIVE_INFINITY;
   cluster.archive.awaitArchived();
@@ -816,10 +823,12 @@ test("the archive pauses before it uses the last inodes of the data disk, and th
   });
   const { disk } = cluster.world.machine(1n);
   disk.availableInodes = 50;
-  const archiver = cluster.member(1).archiver!;
   cluster.put(cluster.leader!, "key", "value");
-  assert.ok(cluster.until(() => archiver.health().failing));
-  assert.match(archiver.health().lastError, /not enough inodes for continuous backup/);
+  assert.ok(cluster.until(() => cluster.member(1).backups!.health().archive!.failing));
+  assert.match(
+    cluster.member(1).backups!.health().archive!.lastError,
+    /not enough inodes for continuous backup/,
+  );
   disk.availableInodes = Number.POSITIVE_INFINITY;
   cluster.archive.awaitArchived();
 });
@@ -976,16 +985,4 @@ test("members without continuous backup agree on a timeline too", () => {
   assert.ok(cluster.until(() => cluster.running.every(({ backups }) => backups!.latest)));
   const ids = cluster.running.map(({ backups }) => backups!.latest!.base!.timeline);
   assert.equal(new Set(ids).size, 1);
-});
-
-test("the destination is not blamed while a backup waits for continuous backup to start", () => {
-  const cluster = TestCluster.started({ size: 1, archive: true });
-  const { archiver, backups, clock } = cluster.member(1);
-  archiver!.awaitTimeline = function* () {
-    yield* sleep(clock, 3_600_000);
-    return "";
-  };
-  new TaskScope().spawn("backup request", attempt(backups!.takeNow()));
-  cluster.world.runFor(310_000);
-  assert.match(backups!.lastFailure ?? "", /^continuous backup, which needs a quorum/);
 });

@@ -12,6 +12,7 @@ import { KeyedMap } from "../../base/keyed-map.ts";
 import { maxOf } from "../../base/lists.ts";
 import { isoTime } from "../../io/system-clock.ts";
 import {
+  closedText,
   describeFork,
   type FullBackup,
   formatRestorePoint,
@@ -32,7 +33,9 @@ import { MAX_CONFIRMATION_AGE_MS } from "./segment-recorder.ts";
 export interface RecoveryDeps extends ReplayDeps {
   /** Called for each file that is unusable. The recovery may still succeed without it. */
   readonly onBadFile: OnBadFile;
-  /** Called if the result rests on a full backup that the member's peers could not confirm. */
+  /**
+   * Called if the result may be a clone's, or rests on a backup that the peers could not confirm.
+   */
   readonly onWarning?: ((text: string) => void) | undefined;
 }
 
@@ -70,6 +73,7 @@ export async function recover(
 ): Promise<Replayer> {
   // A timeline has forked if its segments come from two diverging Raft logs.
   rejectFork(timeline.runs);
+  if (timeline.isClosed) deps.onWarning?.(closedText(timeline));
   let outage: Error | undefined;
   // Try the other files even then, because some stores report a damaged object as a server error.
   const onBadFile: OnBadFile = (path, error) => {

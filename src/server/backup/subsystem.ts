@@ -2,22 +2,25 @@
 
 import { dirname } from "node:path/posix";
 import type { Disk, Random } from "../../io/io.ts";
+import { Condition } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { State } from "../../state/state.ts";
-import type { FileIdentity } from "../../storage/local-record-table.ts";
 import type { PeerStatus } from "../cluster/peer-status.ts";
 import { type MemberOptions, scaleToMemory } from "../options.ts";
 import { Archiver, type ArchiverDeps } from "./archiver.ts";
+import { ownerName } from "./backup-files.ts";
 import { BackupSource, type BackupSourceDeps } from "./backup-source.ts";
 import {
   type BackupStore,
   catchError,
+  directoryStore,
   type ListDirectory,
   type MeasureFiles,
   needsStaging,
 } from "./backup-store.ts";
 import { Backups, type BackupsDeps } from "./backups.ts";
 import { DiskReserve } from "./disk-reserve.ts";
+import { PlaintextGuard } from "./encryption.ts";
 import { MemberTimeline } from "./timeline.ts";
 
 /**
@@ -35,8 +38,6 @@ export interface BackupHost {
   readonly backupStore?: BackupStore | undefined;
   /** Without it, a backup that is truncated at the destination goes unnoticed. */
   readonly measureBackups?: MeasureFiles | undefined;
-  /** Without it, a copy of the data directory is recognized only from the destination's files. */
-  readonly identifyFile?: (path: string) => FileIdentity;
 }
 
 export interface BackupSubsystem {
@@ -47,10 +48,10 @@ export interface BackupSubsystem {
 }
 
 type BackupSubsystemDeps = BackupSourceDeps &
-  Pick<ArchiverDeps, "tasks" | "disk" | "dataDir" | "log" | "clusterId"> &
-  Pick<BackupsDeps, "events"> & {
+  Pick<ArchiverDeps, "tasks" | "disk" | "dataDir" | "log"> &
+  Pick<BackupsDeps, "clusterId" | "events"> & {
     readonly random: Random;
-    readonly peerStatus: Pick<PeerStatus, "fetchTimelines">;
+    readonly peerStatus: Pick<PeerStatus, "fetchTimelines" | "poll" | "lastContact">;
     readonly raft: Raft;
     readonly state: State;
     readonly options: MemberOptions;
@@ -65,40 +66,35 @@ export function createBackup(deps: BackupSubsystemDeps, host: BackupHost): Backu
     throw new Error("this member supports only unencrypted full backups to a directory");
   };
   const source = new BackupSource(deps);
-  const reserve = new DiskReserve({ ...deps, maxWals: deps.options.maxWals, quota: state.quota });
-  const timeline = new MemberTimeline({
-    ...deps,
-    source,
-    revision: state.mvcc.currentRevision,
-    identifyFile: host.identifyFile,
-  });
-  const archiver: Archiver | undefined = options.isContinuous
-    ? new Archiver({
-        ...deps,
-        options,
-        mvcc: state.mvcc,
-        store: store(),
-        maxQueueBytes: scaleToMemory(deps.options, MAX_ARCHIVE_QUEUE_BYTES),
-        source,
-        timeline,
-        reserve,
-        fullBackups: () => backups,
-      })
-    : undefined;
-  // A full backup for S3, or an encrypted one, is first written and verified in this directory.
-  const stagingDirectory = `${dirname(dataDir.snapDirectory)}/quorate-backup`;
-  const backups: Backups = new Backups({
+  const listDirectory = host.listDirectory ?? listSynchronously(disk);
+  const isStaged = needsStaging(options);
+  const common = {
     ...deps,
     options,
+    source,
+    owner: ownerName(deps.clusterId, deps.memberId),
     mvcc: state.mvcc,
     members: state.members,
-    source,
-    timeline,
-    reserve,
+    store: isStaged ? store() : directoryStore(disk, listDirectory, options.directory),
+    reserve: new DiskReserve({ ...deps, maxWals: deps.options.maxWals, quota: state.quota }),
+    changed: new Condition(),
+  };
+  const shared = {
+    ...common,
+    timeline: new MemberTimeline(common),
+    plaintext: new PlaintextGuard(common),
+  };
+  const maxQueueBytes = scaleToMemory(deps.options, MAX_ARCHIVE_QUEUE_BYTES);
+  const archiver = options.isContinuous
+    ? new Archiver({ ...shared, store: store(), maxQueueBytes })
+    : undefined;
+  const backups = new Backups({
+    ...shared,
     archiver,
-    staging: needsStaging(options) ? { directory: stagingDirectory, store: store() } : undefined,
-    measureBackups: host.measureBackups,
-    listDirectory: host.listDirectory ?? listSynchronously(disk),
+    workDirectory: isStaged
+      ? `${dirname(dataDir.snapDirectory)}/quorate-backup`
+      : options.directory,
+    measureBackups: host.measureBackups ?? ((_, done) => done([])),
   });
   return { backups, archiver };
 }

@@ -1,6 +1,6 @@
 // A timeline identifies one history of a cluster, as in PostgreSQL. A restore never combines the
 // backups of two timelines, and retention deletes only within its own. A restore,
-// --force-new-cluster or a copy of a data directory starts a new history, which reuses log indexes
+// --force-new-cluster or a clone of a data directory starts a new history, which reuses log indexes
 // and revisions of the old one, and often its cluster ID and member IDs too.
 //
 // The timeline ID is random, and is stored in a local record and not in the database, so a restore
@@ -8,25 +8,25 @@
 // If no peer has one, the member with the lowest member ID creates it. Members left over from
 // before a restore or --force-new-cluster are not asked (cluster/incarnation.ts).
 //
-// A copy of a data directory has the record too, so a member keeps its ID only if its directory is
-// still the same file, and the destination has nothing from it that it has not written. The second
-// test finds a disk snapshot that was cloned or rolled back, once the original has stored more.
+// A clone has the record too, and cannot tell itself from a restarted or moved original. So a
+// member keeps its ID until the destination shows another writer (claims.ts).
 //
 // This is not consensus: if a partition outlasts the waits below, one history can have two IDs.
 // That is safe, because each member's backups are complete by themselves. Agreeing through the
 // Raft log is not practical: etcd members would also have to apply the entry, and it would have to
 // be stored in state that etcd's own restore erases.
 
-import { dirname } from "node:path/posix";
 import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Random } from "../../io/io.ts";
-import { sleep, type Task } from "../../io/task.ts";
+import { sleep, type Task, waitFor } from "../../io/task.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
-import { type FileIdentity, Records } from "../../storage/local-record-table.ts";
+import { Records } from "../../storage/local-record-table.ts";
 import type { PeerStatus } from "../cluster/peer-status.ts";
-import { backupsOf, ownerName } from "./backup-files.ts";
+import type { BackupOptions } from "../options.ts";
 import type { BackupSource } from "./backup-source.ts";
+import { type BackupStore, catchError, checkIntervalOf } from "./backup-store.ts";
+import { claimName, claimsOf, closedName, hasRival, parseClaims } from "./claims.ts";
 
 const ID_BYTES = 6;
 const ID_PATTERN = /^[0-9a-f]{12}$/;
@@ -38,144 +38,186 @@ const UNRESPONSIVE_PEER_WAIT_MS = 5000;
  * itself be waiting for one that is not responding.
  */
 const CREATOR_WAIT_MS = 2 * UNRESPONSIVE_PEER_WAIT_MS;
+/**
+ * How many check intervals a member waits after its first claim before it deletes a backup. If it
+ * is a clone, the original sees the claim within one interval, unless its check fails.
+ * @atLeast 2 One check must fit.
+ */
+const INTERVALS_BEFORE_DELETION = 3;
+/**
+ * Bounds the record to about 3 kB.
+ * @atLeast 4 A rival's claim must not precede all that are remembered.
+ */
+const MAX_KNOWN_CLAIMS = 32;
 
 interface TimelineDeps {
   readonly clock: Clock;
   readonly random: Random;
   readonly log: Logger;
-  readonly clusterId: bigint;
   readonly memberId: bigint;
+  /** See `ownerName`. */
+  readonly owner: string;
+  readonly options: BackupOptions;
   readonly dataDir: Pick<DataDir, "records">;
+  readonly store: Pick<BackupStore, "put">;
   readonly peerStatus: Pick<PeerStatus, "fetchTimelines">;
-  readonly source: Pick<BackupSource, "awaitCaughtUp">;
-  /** The revision of the database at startup. */
-  readonly revision: number;
-  readonly identifyFile: ((path: string) => FileIdentity) | undefined;
+  readonly source: Pick<BackupSource, "awaitCaughtUp" | "lastIndex">;
+}
+
+/** This process's use of one timeline. */
+export interface Tenure {
+  readonly id: string;
+  /** True if the ID is from the data directory, and not from a peer or new. */
+  readonly isResumed: boolean;
+  /** The end of the log when the tenure began. */
+  readonly lastIndex: number;
+  /** Files may be stored from "waiting" on, and deleted once it is "established". */
+  phase: "starting" | "waiting" | "established";
+  /** When "waiting" ends, on the monotonic clock. */
+  establishedAtMs: number;
+  /** This process's latest claim, which may be stored although that was reported as a failure. */
+  claim?: { readonly name: string; isStored: boolean };
+}
+
+/** What a member has seen at the destination. */
+interface Inspection {
+  /** The top level, and when its listing began. */
+  readonly names: readonly string[];
+  readonly listedMs: number;
+  /** What continuous backup has found among the segments. */
+  readonly segments: { readonly hasRival: boolean; readonly directory: number } | undefined;
 }
 
 /** The timeline that this member's backups belong to. */
 export class MemberTimeline {
+  /** Undefined until `choose` has returned, unless the data directory has a timeline. */
+  tenure: Tenure | undefined;
   readonly #deps: TimelineDeps;
-  readonly #directory: FileIdentity | undefined;
-  #id: string | undefined;
-  /** An ID that has been chosen, but is not recorded until the destination has responded. */
-  #chosen: string | undefined;
-  /** An ID that has turned out to describe another history. It is never adopted again. */
-  #abandoned: string | undefined;
-  /** The highest number that this data directory has used for a directory of segments, if known. */
-  #archiveNumber: number | undefined;
-  #isEstablished = false;
+  /** See `hasRival`. Undefined without a record, in which case the stored claims count as known. */
+  #known: readonly string[] | undefined;
+  /** The IDs that this member has left. They are not adopted, even if a peer still reports one. */
+  readonly #left: string[] = [];
+  /** An ID that it has left, and that the destination may not show as closed yet. */
+  #closing: string | undefined;
 
   constructor(deps: TimelineDeps) {
     const { records } = deps.dataDir;
     this.#deps = deps;
-    this.#directory = deps.identifyFile?.(dirname(records.pathOf(Records.timeline)));
-    this.#id = records.read(Records.timeline);
-    const claim = records.read(Records.timelineClaim);
-    if (claim === undefined || claim.timeline !== this.#id) return;
-    if (isSameFile(claim.directory, this.#directory)) {
-      this.#archiveNumber = claim.archiveNumber;
-      return;
-    }
-    // Peers that are not copies can confirm the ID.
-    deps.log.warn("the data directory is a copy, so it does not own the timeline of its backups", {
-      timeline: this.#id,
-    });
-    this.#id = undefined;
-  }
-
-  /** Undefined while there is none. Until `establish` has succeeded, the ID may still change. */
-  get id(): string | undefined {
-    return this.#id;
-  }
-
-  /** The ID that peers adopt. It is reported before it is recorded, because their wait is short. */
-  get announcedId(): string | undefined {
-    return this.#id ?? this.#chosen;
-  }
-
-  /** Reports whether a directory of segments with this number is from another data directory. */
-  isForeignDirectory(number: number): boolean {
-    return number > (this.#archiveNumber ?? Infinity);
-  }
-
-  /** Gives up the ID if the destination's `names` show that this data directory is an old copy. */
-  checkBackups(names: readonly string[]): void {
-    const { clusterId, memberId, revision } = this.#deps;
-    if (this.#id === undefined || this.#isEstablished) return;
-    // A backup is a copy of a committed database, so it is never ahead of that database.
-    const backups = backupsOf(names, `${ownerName(clusterId, memberId)}-`, this.#id);
-    if (backups.some((backup) => backup.revision > revision)) this.abandon();
-  }
-
-  abandon(): void {
-    assert(!this.#isEstablished, "a timeline was abandoned while in use", this.#id);
-    this.#deps.log.warn(
-      "the data directory is older than this member's backups; starting a new timeline",
-      { timeline: this.#id },
-    );
-    this.#abandoned = this.#id;
-    this.#id = this.#chosen = this.#archiveNumber = undefined;
+    const id = records.read(Records.timeline);
+    if (id === undefined) return;
+    const record = records.read(Records.timelineClaim);
+    if (record?.timeline === id) this.#known = record.claims ?? [];
+    if (record?.timeline === id && record.isClosed) this.#leave(id, /* closes */ true);
+    else this.#begin(id, /* isResumed */ true);
   }
 
   /**
-   * Returns the ID, after choosing and recording one if necessary. Call `checkBackups` first.
-   * `open` returns the number of the member's newest directory of segments in a timeline.
-   * @throws an I/O error, or the error of `open`
+   * The ID that peers adopt, or "". It is reported before it is claimed, since their wait is short.
    */
-  *establish(open?: (id: string) => Task<number>): Task<string> {
-    const { dataDir, source } = this.#deps;
-    if (this.#isEstablished) return this.#id!;
+  get id(): string {
+    return this.tenure?.id ?? "";
+  }
+
+  get isClaimed(): boolean {
+    return this.tenure !== undefined && this.tenure.phase !== "starting";
+  }
+
+  /** Adopts a peer's ID or creates one, unless there is one. Calls must not overlap. */
+  *choose(): Task {
+    if (this.tenure !== undefined) return;
+    const { clock, memberId, peerStatus, source } = this.#deps;
     // Catching up requires a quorum, so afterward there are peers to ask for their timeline.
-    if (this.#id === undefined) yield* source.awaitCaughtUp();
-    const id = this.announcedId ?? (yield* chooseTimeline(this.#deps, this.#abandoned));
-    this.#chosen = id;
-    if (this.#archiveNumber === undefined) {
-      // The member may have archived this timeline before it lost its record of it.
-      const archiveNumber = open === undefined ? 0 : yield* open(id);
-      if (this.#id === undefined) dataDir.records.write(Records.timeline, id);
-      this.#writeClaim(id, archiveNumber);
+    yield* source.awaitCaughtUp();
+    const startMs = clock.monotonicMs();
+    // One lost response must not make this member the creator.
+    for (let isLowest = true; ; yield* sleep(clock, RETRY_MS)) {
+      const waitedMs = clock.monotonicMs() - startMs;
+      const { timelines, isComplete } = yield* peerStatus.fetchTimelines();
+      const id = [...timelines.values()].find(
+        (id) => ID_PATTERN.test(id) && !this.#left.includes(id),
+      );
+      isLowest &&= [...timelines.keys()].every((peerId) => peerId > memberId);
+      const waitMs = isLowest ? UNRESPONSIVE_PEER_WAIT_MS : CREATOR_WAIT_MS;
+      if (id !== undefined || (isLowest && isComplete) || waitedMs >= waitMs) {
+        return this.#begin(id ?? this.#randomHex(), /* isResumed */ false);
+      }
     }
-    this.#id = id;
-    this.#isEstablished = true;
-    return id;
   }
 
-  /** Records a directory of segments before it is created. @throws an I/O error */
-  claimDirectory(number: number): void {
-    if (this.isForeignDirectory(number)) this.#writeClaim(this.#id!, number);
-  }
-
-  #writeClaim(timeline: string, archiveNumber: number): void {
-    const claim = { timeline, directory: this.#directory, archiveNumber };
-    this.#deps.dataDir.records.write(Records.timelineClaim, claim);
-    this.#archiveNumber = archiveNumber;
-  }
-}
-
-/** The creation time is the better evidence, because two new file systems number files alike. */
-function isSameFile(a: FileIdentity | undefined, b: FileIdentity | undefined): boolean {
-  return a?.createdNs && b?.createdNs ? a.createdNs === b.createdNs : a?.inode === b?.inode;
-}
-
-/**
- * Adopts a peer's timeline ID or creates a new one. `abandoned` is the ID that this member is
- * giving up, if any. It is never adopted, even if a peer still reports it.
- */
-function* chooseTimeline(deps: TimelineDeps, abandoned: string | undefined): Task<string> {
-  const startMs = deps.clock.monotonicMs();
-  // One lost response must not make this member the creator.
-  let isLowest = true;
-  for (;;) {
-    const waitedMs = deps.clock.monotonicMs() - startMs;
-    const { timelines, isComplete } = yield* deps.peerStatus.fetchTimelines();
-    const adopted = [...timelines.values()].find((id) => ID_PATTERN.test(id) && id !== abandoned);
-    if (adopted !== undefined) return adopted;
-    isLowest &&= [...timelines.keys()].every((peerId) => peerId > deps.memberId);
-    const waitMs = isLowest ? UNRESPONSIVE_PEER_WAIT_MS : CREATOR_WAIT_MS;
-    if ((isLowest && isComplete) || waitedMs >= waitMs) {
-      return Buffer.from(deps.random.bytes(ID_BYTES)).toString("hex");
+  /**
+   * Leaves the timeline if it has had another writer. Otherwise, makes sure that the destination
+   * has a claim of this process, and a new one if `renews` is set. Calls must not overlap.
+   * @throws Error if the destination or the data directory fails
+   */
+  *confirm({ names, listedMs, segments }: Inspection, renews: boolean): Task {
+    const { clock, owner, options, dataDir, log } = this.#deps;
+    const { tenure } = this;
+    assert(tenure !== undefined, "there is no timeline to confirm");
+    const { id: timeline, lastIndex, phase } = tenure;
+    const known = (this.#known ??= claimsOf(names, owner, timeline).map(({ name }) => name));
+    if (segments?.hasRival || hasRival(names, { owner, timeline, lastIndex, known, phase })) {
+      log.warn("another copy of a data directory has written to the timeline; starting a new one", {
+        timeline,
+      });
+      // If the rival has the same peers, it can adopt their next timeline first. Closing that one
+      // too would never end.
+      const closes = this.#left.length === 0 || known.length > 0;
+      this.#leave(timeline, closes);
+      const record = { timeline, isClosed: true } as const;
+      // Without the record, the next startup finds the rival again.
+      if (closes) catchError(() => dataDir.records.write(Records.timelineClaim, record));
+      return yield* this.#close();
     }
-    yield* sleep(deps.clock, RETRY_MS);
+    yield* this.#close();
+    const isListed = tenure.claim?.isStored === true && names.includes(tenure.claim.name);
+    if (renews || !isListed) yield* this.#storeClaim(tenure, segments?.directory ?? 0);
+    if (!isListed) {
+      const hasPredecessor = names.some((name) => name.includes(owner) && name.includes(timeline));
+      const waitMs = INTERVALS_BEFORE_DELETION * checkIntervalOf(options);
+      tenure.establishedAtMs = hasPredecessor ? clock.monotonicMs() + waitMs : listedMs;
+    }
+    tenure.phase = listedMs >= tenure.establishedAtMs ? "established" : "waiting";
+  }
+
+  *#storeClaim(tenure: Tenure, directory: number): Task {
+    const { owner, dataDir } = this.#deps;
+    const { id: timeline, lastIndex } = tenure;
+    if (tenure.claim?.isStored !== false) {
+      const number = (parseClaims(this.#known!).at(-1)?.number ?? 0) + 1;
+      const name = claimName({ owner, timeline, number, directory, lastIndex }, this.#randomHex());
+      const claims = [...this.#known!, name].slice(-MAX_KNOWN_CLAIMS);
+      if (!tenure.isResumed && !tenure.claim) dataDir.records.write(Records.timeline, timeline);
+      // The record comes first, so that this data directory never finds a claim that it forgot.
+      dataDir.records.write(Records.timelineClaim, { timeline, claims });
+      this.#known = claims;
+      tenure.claim = { name, isStored: false };
+    }
+    yield* this.#put(tenure.claim.name);
+    tenure.claim.isStored = true;
+  }
+
+  #begin(id: string, isResumed: boolean): void {
+    const { lastIndex } = this.#deps.source;
+    this.tenure = { id, isResumed, lastIndex, phase: "starting", establishedAtMs: Infinity };
+  }
+
+  #leave(id: string, closes: boolean): void {
+    this.tenure = undefined;
+    this.#known = [];
+    this.#left.push(id);
+    if (closes) this.#closing = id;
+  }
+
+  *#close(): Task {
+    if (this.#closing !== undefined) yield* this.#put(closedName(this.#closing));
+    this.#closing = undefined;
+  }
+
+  #put(name: string): Task<null> {
+    return waitFor((done) => this.#deps.store.put(name, [], done));
+  }
+
+  #randomHex(): string {
+    return Buffer.from(this.#deps.random.bytes(ID_BYTES)).toString("hex");
   }
 }

@@ -250,8 +250,7 @@ export class PeerStatus {
     const responses = yield* this.poll();
     for (const [id, response] of responses) {
       const backup = response instanceof Error ? undefined : response.report?.backup;
-      // Quorate 0.1.0 has a timeline only with continuous backup.
-      if (backup !== undefined) timelines.set(id, backup.archive?.timeline ?? backup.timeline);
+      if (backup !== undefined) timelines.set(id, backup.timeline);
     }
     const isComplete = ![...responses.values()].some((response) => response instanceof Error);
     return { timelines, isComplete };

@@ -24,6 +24,23 @@ export function lostBackupProblems(cluster: Cluster): KnownProblem[] {
   });
 }
 
+export function closedTimelineProblems(cluster: Cluster): KnownProblem[] {
+  return cluster.reporting.flatMap((member) => {
+    const { closedTimeline = "", timeline = "" } = member.report.backup ?? {};
+    if (closedTimeline === "") return [];
+    const name = displayName(member);
+    return newProblem("backup-timeline-closed", {
+      memberId: member.id,
+      summary: `another copy of a data directory has used ${name}'s backup destination`,
+      details: [
+        `${name} has left timeline ${printable(closedTimeline)}, whose files it no longer deletes.`,
+        ...(timeline === "" ? [] : [`To restore its data, set --timeline ${printable(timeline)}.`]),
+      ],
+      checks: serviceChecks(cluster, member, "logs"),
+    });
+  });
+}
+
 export function backupProblems(cluster: Cluster): KnownProblem[] {
   return cluster.reporting.flatMap((member) => {
     const { backup } = member.report;

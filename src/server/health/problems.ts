@@ -22,7 +22,12 @@ import {
   summarize,
 } from "../../wire/health-report.ts";
 import { type KnownProblem, PROBLEMS } from "../../wire/problem-table.ts";
-import { archiveProblems, backupProblems, lostBackupProblems } from "./backup-problems.ts";
+import {
+  archiveProblems,
+  backupProblems,
+  closedTimelineProblems,
+  lostBackupProblems,
+} from "./backup-problems.ts";
 import {
   noSpaceProblems,
   resourceProblems,
@@ -93,6 +98,7 @@ const CAUSE_CHECKS: readonly CauseCheck[] = [
   throttleProblems,
   voterCountProblems,
   lostBackupProblems,
+  closedTimelineProblems,
   backupProblems,
   archiveProblems,
   electionProblems,

@@ -83,6 +83,9 @@ const BACKUP_HEALTH: Rules<BackupHealth> = {
   uncheckedMs: "public",
   lostAgoMs: "public",
   timeline: usersOnly(),
+  recipients: usersOnly(),
+  encrypts: "public",
+  closedTimeline: usersOnly(),
   archive: (archive, audience) => archive && applyRules(ARCHIVE_HEALTH, archive, audience),
 };
 

@@ -119,7 +119,7 @@ export function checkRestoreTarget(disk: Disk, directories: DataDirOptions): voi
 }
 
 /** Reports whether `path` is absent or an empty directory, which may be the root of a volume. */
-export function isAbsentOrEmpty(disk: Disk, path: string): boolean {
+function isAbsentOrEmpty(disk: Disk, path: string): boolean {
   if (!disk.exists(path)) return true;
   return disk.isDirectory(path) && filesIn(disk, path).length === 0;
 }

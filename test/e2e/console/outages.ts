@@ -1,8 +1,9 @@
 // Old, unknown and corrupted things look that way.
 
 import assert from "node:assert/strict";
-import { mkdtempSync, readdirSync, truncateSync } from "node:fs";
+import { mkdtempSync, truncateSync } from "node:fs";
 import { join } from "node:path";
+import { listBackups } from "../../support/backup-directory.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { startPrefixProxy } from "../../support/prefix-proxy.ts";
@@ -46,7 +47,7 @@ async function stopMembers(browser: Browser): Promise<void> {
 
     await navigate(page, "backups");
     await see(page, "Verified when written");
-    truncateSync(join(backupDir, readdirSync(backupDir)[0]!), 100);
+    truncateSync(join(backupDir, listBackups(backupDir)[0]!.name), 100);
     await pollUntil(page, /Corrupted\s+Written with [\d,]+ bytes\s+100 B/);
     await screenshot(page, "corrupted-backup");
     await checkAccessibility(page);

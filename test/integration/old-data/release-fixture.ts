@@ -89,13 +89,8 @@ export const SAMPLE_RECORDS: {
   abstention: "wiped",
   lostEntries: 12,
   timeline: "5f0c2a91be47",
-  timelineClaim: {
-    timeline: "5f0c2a91be47",
-    directory: { inode: "131", createdNs: "1798761600000000000" },
-    archiveNumber: 3,
-  },
+  timelineClaim: { timeline: "5f0c2a91be47", claims: [".claim-1-2-5f0c2a91be47-4-ab-d3-i9"] },
   peers: [[ID, "etcd"]],
   started: true,
   lastBackup: "/backups/1-2-20261231T000000Z-r4-k3.db",
-  backupSizes: [["1-2-20261231T000000Z-r4-k3.db", 20_512]],
 };

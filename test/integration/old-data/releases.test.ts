@@ -49,8 +49,8 @@ import {
   SAMPLE_RECORDS,
 } from "./release-fixture.ts";
 
-/** The files in `member/` that are not local records. */
-const OTHER_FILES = /^quorate-(events$|index-)/;
+/** The files in `member/` that are not local records. Backups now have their size in their name. */
+const OTHER_FILES = /^quorate-(events$|index-|backup-sizes$)/;
 
 const fixtureNames = readdirSync(FIXTURE_FOLDER).filter((name) => name.startsWith("quorate-"));
 
@@ -195,7 +195,11 @@ for (const name of fixtureNames) {
     assert.ok(!stored.some((record) => records.isForeign(record, SAMPLE_LOG)), "misread stamp");
     for (const [recordName, value] of Object.entries(SAMPLE_RECORDS)) {
       const record: LocalRecord<unknown> = Records[recordName as keyof typeof Records];
-      if (stored.includes(record)) assert.deepEqual(records.read(record), value);
+      if (!stored.includes(record)) continue;
+      // An older release has other fields here instead of the claims.
+      if (record === Records.timelineClaim && !records.read(Records.timelineClaim)!.claims) {
+        assert.equal(records.read(Records.timelineClaim)!.timeline, SAMPLE_RECORDS.timeline);
+      } else assert.deepEqual(records.read(record), value);
     }
   });
 
@@ -244,8 +248,6 @@ for (const name of fixtureNames) {
 
   test(`${name}: a killed member recovers, and continues its backups`, async (t) => {
     const fixture = new Fixture(name, t);
-    // This record would reveal that the unpacked directory is a copy.
-    fixture.recordsOf("killed").remove(Records.timelineClaim);
     const stored = assertRecordsAreValid(fixture, "killed");
     await fixture.etcdutl("doctor killed");
     const timeline = fixture.recordsOf("killed").read(Records.timeline);

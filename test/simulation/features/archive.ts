@@ -163,8 +163,8 @@ export class ArchiveFeature implements Feature {
   awaitArchived(): void {
     const { world } = this.#cluster;
     const startMs = world.nowMs;
-    const isArchived = ({ archiver, mvcc }: Member): boolean => {
-      const { ageMs, revision } = archiver!.health();
+    const isArchived = ({ backups, mvcc }: Member): boolean => {
+      const { ageMs, revision } = backups!.health().archive!;
       return ageMs >= 0 && ageMs < world.nowMs - startMs && revision === mvcc.currentRevision;
     };
     do {

@@ -114,7 +114,7 @@ export class Admin {
   }
 
   /**
-   * Returns this cluster's backups in a member's --backup-dir, judging by names and sizes. Fails
+   * Returns the backups in a member's --backup-dir, judging by names and sizes. Fails
    * with Unavailable if the directory cannot be listed.
    */
   backupList(request: BackupListRequestInit, options?: CallOptions): Promise<BackupListResponse> {

@@ -42,7 +42,7 @@ export const Certificate_DESCRIPTOR: MessageDescriptor<Certificate, CertificateI
 export const RequestCounts_DESCRIPTOR: MessageDescriptor<RequestCounts, RequestCountsInit> = /* @__PURE__ */ describeMessage("quoratepb.RequestCounts", "proto3", "reads:1i failed_reads:2i writes:3i failed_writes:4i");
 export const BackupRequest_DESCRIPTOR: MessageDescriptor<BackupRequest, BackupRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.BackupRequest", "proto3");
 export const BackupResponse_DESCRIPTOR: MessageDescriptor<BackupResponse, BackupResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.BackupResponse", "proto3", "header:1m step:2s done_bytes:3i total_bytes:4i path:5s revision:6i key_count:7i size_bytes:8i", () => [ResponseHeader_DESCRIPTOR]);
-export const BackupHealth_DESCRIPTOR: MessageDescriptor<BackupHealth, BackupHealthInit> = /* @__PURE__ */ describeMessage("quoratepb.BackupHealth", "proto3", "age_ms:1i last_error:2s failing:3t revision:4i key_count:5i archive:6m unchecked_ms:7i lost_ago_ms:8i timeline:9s", () => [ArchiveHealth_DESCRIPTOR]);
+export const BackupHealth_DESCRIPTOR: MessageDescriptor<BackupHealth, BackupHealthInit> = /* @__PURE__ */ describeMessage("quoratepb.BackupHealth", "proto3", "age_ms:1i last_error:2s failing:3t revision:4i key_count:5i archive:6m unchecked_ms:7i lost_ago_ms:8i timeline:9s recipients:10s encrypts:11t closed_timeline:12s", () => [ArchiveHealth_DESCRIPTOR]);
 export const ArchiveHealth_DESCRIPTOR: MessageDescriptor<ArchiveHealth, ArchiveHealthInit> = /* @__PURE__ */ describeMessage("quoratepb.ArchiveHealth", "proto3", "location:1s timeline:2s age_ms:3i revision:4i last_error:5s failing:6t");
 export const Problem_DESCRIPTOR: MessageDescriptor<Problem, ProblemInit> = /* @__PURE__ */ describeMessage("quoratepb.Problem", "proto3", "code:1s severity:2s member_id:3U summary:4s details:5s* checks:6s* fixes:7s* runbook:8s");
 export const TimeSeriesRequest_DESCRIPTOR: MessageDescriptor<TimeSeriesRequest, TimeSeriesRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.TimeSeriesRequest", "proto3", "window:1s member_id:2U");
@@ -73,8 +73,8 @@ export const ChangesRequest_DESCRIPTOR: MessageDescriptor<ChangesRequest, Change
 export const RevisionChanges_DESCRIPTOR: MessageDescriptor<RevisionChanges, RevisionChangesInit> = /* @__PURE__ */ describeMessage("quoratepb.RevisionChanges", "proto3", "revision:1i puts:2i deletes:3i first_key:4b time:5m", () => [TimeWindow_DESCRIPTOR]);
 export const ChangesResponse_DESCRIPTOR: MessageDescriptor<ChangesResponse, ChangesResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.ChangesResponse", "proto3", "header:1m changes:2m* more:3t compact_revision:4i", () => [ResponseHeader_DESCRIPTOR, RevisionChanges_DESCRIPTOR]);
 export const BackupListRequest_DESCRIPTOR: MessageDescriptor<BackupListRequest, BackupListRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.BackupListRequest", "proto3", "member_id:1U");
-export const ListedBackup_DESCRIPTOR: MessageDescriptor<ListedBackup, ListedBackupInit> = /* @__PURE__ */ describeMessage("quoratepb.ListedBackup", "proto3", "name:1s unix_ms:2i revision:3i size_bytes:4i state:5s verified_size_bytes:6i");
-export const RestorablePeriod_DESCRIPTOR: MessageDescriptor<RestorablePeriod, RestorablePeriodInit> = /* @__PURE__ */ describeMessage("quoratepb.RestorablePeriod", "proto3", "timeline:1s from_unix_ms:2i to_unix_ms:3i");
+export const ListedBackup_DESCRIPTOR: MessageDescriptor<ListedBackup, ListedBackupInit> = /* @__PURE__ */ describeMessage("quoratepb.ListedBackup", "proto3", "name:1s unix_ms:2i revision:3i size_bytes:4i state:5s verified_size_bytes:6i recipients:7s");
+export const RestorablePeriod_DESCRIPTOR: MessageDescriptor<RestorablePeriod, RestorablePeriodInit> = /* @__PURE__ */ describeMessage("quoratepb.RestorablePeriod", "proto3", "timeline:1s from_unix_ms:2i to_unix_ms:3i recipients:4s");
 export const BackupListResponse_DESCRIPTOR: MessageDescriptor<BackupListResponse, BackupListResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.BackupListResponse", "proto3", "header:1m location:2s backups:3m* periods:4m*", () => [ResponseHeader_DESCRIPTOR, ListedBackup_DESCRIPTOR, RestorablePeriod_DESCRIPTOR]);
 export const LogoutRequest_DESCRIPTOR: MessageDescriptor<LogoutRequest, LogoutRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.LogoutRequest", "proto3");
 export const LogoutResponse_DESCRIPTOR: MessageDescriptor<LogoutResponse, LogoutResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.LogoutResponse", "proto3", "header:1m revoked:2t", () => [ResponseHeader_DESCRIPTOR]);
@@ -1632,6 +1632,9 @@ export interface BackupHealth {
   uncheckedMs: number;
   lostAgoMs: number;
   timeline: string;
+  recipients: string;
+  encrypts: boolean;
+  closedTimeline: string;
 }
 
 export interface BackupHealthInit {
@@ -1644,6 +1647,9 @@ export interface BackupHealthInit {
   readonly uncheckedMs?: number | undefined;
   readonly lostAgoMs?: number | undefined;
   readonly timeline?: string | undefined;
+  readonly recipients?: string | undefined;
+  readonly encrypts?: boolean | undefined;
+  readonly closedTimeline?: string | undefined;
 }
 
 export function newBackupHealth(): BackupHealth {
@@ -2841,6 +2847,7 @@ export interface ListedBackup {
   sizeBytes: number;
   state: string;
   verifiedSizeBytes: number;
+  recipients: string;
 }
 
 export interface ListedBackupInit {
@@ -2850,6 +2857,7 @@ export interface ListedBackupInit {
   readonly sizeBytes?: number | undefined;
   readonly state?: string | undefined;
   readonly verifiedSizeBytes?: number | undefined;
+  readonly recipients?: string | undefined;
 }
 
 export function newListedBackup(): ListedBackup {
@@ -2880,12 +2888,14 @@ export interface RestorablePeriod {
   timeline: string;
   fromUnixMs: number;
   toUnixMs: number;
+  recipients: string;
 }
 
 export interface RestorablePeriodInit {
   readonly timeline?: string | undefined;
   readonly fromUnixMs?: number | undefined;
   readonly toUnixMs?: number | undefined;
+  readonly recipients?: string | undefined;
 }
 
 export function newRestorablePeriod(): RestorablePeriod {
