@@ -57,6 +57,8 @@ const FULL_DISK_MEMORY_MS = 35_000;
 
 export class SimCluster implements NodeObserver {
   readonly plan: Plan;
+  /** True if the cluster began with a restore, which has no revision bump here. */
+  readonly isRestored: boolean;
   readonly world: SimWorld;
   readonly nodes: SimNode[] = [];
   readonly oracle: Oracle;
@@ -91,6 +93,7 @@ export class SimCluster implements NodeObserver {
   /** A cluster that replaces a `previous` one takes over its hosts and its backup target. */
   constructor(plan: Plan, isFullTrace = false, previous?: SimCluster) {
     this.plan = plan;
+    this.isRestored = plan.restoredRevisions > 0 || previous !== undefined;
     this.world = previous?.world ?? new SimWorld(plan.seed);
     this.trace = previous?.trace ?? new Trace(this.world.schedule, isFullTrace);
     this.counts = previous?.counts ?? new Map();

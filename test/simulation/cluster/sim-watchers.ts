@@ -159,10 +159,12 @@ export class SimWatchers {
       [this.#cluster.plan.firstKey, "\0"],
       ["k1", "k5"],
     ] as const);
+    const lead = 2 + random.below(10);
     const startRevision = random.pick([
       0,
       revision + 1,
-      revision + 2 + random.below(10),
+      // A restored cluster cancels a watch that starts in the future.
+      revision + (this.#cluster.isRestored ? 1 : lead),
       Math.max(1, revision - random.below(30)),
       Math.max(1, client.member.mvcc.compactRevision),
     ]);
