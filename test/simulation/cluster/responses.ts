@@ -7,10 +7,7 @@ import {
   RETRY_ELSEWHERE_ERROR,
   THROTTLED_ERROR,
 } from "../../../src/server/admission/admission.ts";
-import {
-  DISPUTED_ERROR,
-  QUARANTINED_ERROR,
-} from "../../../src/server/replication/internal-error.ts";
+import { QUARANTINED_ERROR } from "../../../src/server/replication/internal-error.ts";
 import { Errors } from "../../../src/wire/errors.ts";
 import type { ResponseHeader } from "../../../src/wire/generated/messages/rpc.ts";
 import {
@@ -74,7 +71,6 @@ const TRANSIENT_ERRORS: ReadonlySet<RpcError> = new Set([
   Errors.LeaderChanged,
   Errors.Stopped,
   QUARANTINED_ERROR,
-  DISPUTED_ERROR,
   RETRY_ELSEWHERE_ERROR,
   HUNG_ERROR,
   THROTTLED_ERROR,

@@ -4,6 +4,7 @@
 
 import { diskFull } from "../../../src/server/admission/space-budget.ts";
 import type { Member } from "../../../src/server/member/member.ts";
+import { DISPUTED_ERROR } from "../../../src/server/replication/internal-error.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
 import { NOT_WAITING } from "../../../src/wire/request-outcomes.ts";
 import { Code, type RpcError } from "../../../src/wire/status.ts";
@@ -107,7 +108,8 @@ export class SimClient {
     let syncResponse: Uint8Array | RpcError | undefined;
     const onResponse = (response: Uint8Array | RpcError): void => {
       const isForFullDisk = response === diskFull && cluster.mayLackSpaceForPuts;
-      if (this.checksResponses && !isForFullDisk)
+      const isForDivergence = response === DISPUTED_ERROR && cluster.plan.faults.has("divergence");
+      if (this.checksResponses && !isForFullDisk && !isForDivergence)
         checkResponse(cluster.oracle, member, sent, response);
       const isResponse = response instanceof Uint8Array;
       cluster.count(isResponse ? "responses" : "errors");

@@ -376,14 +376,14 @@ class SpaceSimulation {
     this.#watcher?.sink.drain();
     cluster.world.runFor(15_000);
     for (const at of this.#exited.splice(0)) if (!cluster.node(at).isRunning) cluster.start(at);
-    this.#awaitCatchUp();
+    this.#awaitCatchUp(cluster.nodes.map(({ number }) => number));
   }
 
-  /** Waits until the members that were away have applied everything. */
-  #awaitCatchUp(): void {
+  /** Waits until all members have applied everything. Only those in `away` may need a snapshot. */
+  #awaitCatchUp(away: readonly number[]): void {
     const cluster = this.#cluster;
     if (cluster.awaitReady() && cluster.awaitApplied()) return;
-    for (const { member, machine } of cluster.nodes) {
+    for (const { member, machine } of away.map((at) => cluster.node(at))) {
       const isExcused = excuse(
         "a follower cannot store a snapshot on a volume that a retention has filled",
         this.#plan.retention !== undefined &&
@@ -645,13 +645,14 @@ class SpaceSimulation {
       ];
       require(calls.every(isServed), "5: a single member serves reads and deletes", () => "");
     }
+    const exited = filledMembers.filter((at) => !cluster.node(at).isRunning);
     for (const [index, at] of filledMembers.entries()) {
       cluster.diskOf(at).capacityBytes = capacities[index]!;
       if (!cluster.node(at).isRunning) cluster.start(at);
     }
     // A member reports its last measurement to its peers every 10 s.
     cluster.world.runFor(25_000);
-    this.#awaitCatchUp();
+    this.#awaitCatchUp(exited);
     cluster.onFatal = onFatal;
     this.#filled = [];
     this.#churn(0.3);
