@@ -51,7 +51,8 @@ const S3_PORT = 9000;
 const SCENARIOS: Record<string, readonly ((node: KubernetesNode) => Promise<void>)[]> = {
   kubeadm: [migrateControlPlane],
   "quick-start": [quickStart, restartFrozenMember, renewGeneratedCertificates, applyWithoutLookup],
-  lifecycle: [installSmall, restartWhileOneIsDown, reinstallOverVolumes, loseAllVolumes],
+  "pod-down": [installSmall, restartWhileOneIsDown, upgradeWhileOneIsDown],
+  lifecycle: [installSmall, reinstallOverVolumes, loseAllVolumes],
   "dependency-plaintext": [dependencyWithoutTls],
   "dependency-password": [dependencyWithPassword],
   bitnami: [moveFromBitnami],
@@ -250,11 +251,15 @@ async function installSmall(): Promise<void> {
   await checkCluster(3);
 }
 
+async function breakFirstPod(): Promise<void> {
+  await node.run(`kubectl set image pod/etcd-0 etcd=registry.example/missing
+    kubectl wait pod/etcd-0 --for condition=Ready=false --timeout 2m`);
+}
+
 /** `kubectl rollout restart` bypasses Helm, so only the preStop hook protects the quorum. */
 async function restartWhileOneIsDown(): Promise<void> {
-  await node.run(`kubectl set image pod/etcd-0 etcd=registry.example/missing
-    kubectl wait pod/etcd-0 --for condition=Ready=false --timeout 2m
-    kubectl rollout restart statefulset etcd`);
+  await breakFirstPod();
+  await node.run("kubectl rollout restart statefulset etcd");
   await node.until("kubectl get pod etcd-2 | grep -c Terminating");
   // Only time can show that the hook outlasts its isolation timeout.
   await sleep(15_000);
@@ -262,6 +267,16 @@ async function restartWhileOneIsDown(): Promise<void> {
     kubectl exec etcd-1 -- etcdctl put quorum kept
     kubectl delete pod etcd-0
     kubectl rollout status statefulset etcd --timeout 3m`);
+  await checkCluster(3);
+}
+
+async function upgradeWhileOneIsDown(): Promise<void> {
+  await breakFirstPod();
+  await node.run("echo 'podLabels: { repaired: pod }' >> values.yaml");
+  const upgrade = node.run("helm upgrade etcd deploy/chart --values values.yaml");
+  await assert.rejects(upgrade, /etcd-0 is not ready/);
+  await runGuide("If a pod is not ready");
+  assert.equal((await node.list("pods --selector repaired=pod")).length, 3);
   await checkCluster(3);
 }
 
