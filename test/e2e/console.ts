@@ -479,13 +479,13 @@ async function certificateLogin(browser: Browser): Promise<void> {
     member.start(["--console-cert-login"]);
     await eventually(() => member.client.kv.range({ key: Buffer.from("x") }));
     await page.goto(`${endpoint}/console#/events`);
-    await page.getByText("Member started").waitFor();
+    await page.getByText("Member started").first().waitFor();
     await page.getByText("Switch user (root)").click();
     await logIn(page, "guest", "words");
     await page.getByText("Permission denied for user guest.").waitFor();
     await page.getByText("Log out guest").click();
     await page.getByText("Use the certificate of root").click();
-    await page.getByText("Member started").waitFor();
+    await page.getByText("Member started").first().waitFor();
     await navigate(page, "keys");
     await click(page, "New key");
     await page.getByLabel("Key name").fill("by-certificate");
