@@ -386,19 +386,19 @@ groups:
         annotations:
           summary: "{{ with $labels.member }}{{ . }}: {{ end }}A round trip between voters exceeds both 100 ms and the heartbeat interval."
           runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdFilesDeleted
+        expr: job:quorate_problems:max{code="files-deleted", severity="critical"}
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}The database or the WAL of a running member has been deleted, moved or replaced."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
       - alert: EtcdNoFaultTolerance
         expr: job:quorate_problems:max{code="no-fault-tolerance", severity="warning"}
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "{{ with $labels.member }}{{ . }}: {{ end }}The cluster has two voters, and needs both."
-          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
-      - alert: EtcdFilesDeleted
-        expr: job:quorate_problems:max{code="files-deleted", severity="critical"}
-        for: 5m
-        labels: { severity: critical }
-        annotations:
-          summary: "{{ with $labels.member }}{{ . }}: {{ end }}The database or the WAL of a running member has been deleted, moved or replaced."
           runbook_url: docs/runbooks/{{ $labels.runbook }}.md
       - alert: EtcdTaskFailing
         expr: job:quorate_problems:max{code="task-failing", severity="warning"}

@@ -141,11 +141,11 @@ export const PROBLEMS: Readonly<Record<ProblemCode, ProblemType>> = {
   "link-lossy": cause(["WARNING"], "network", cutOff),
   /** A round trip between voters exceeds both 100 ms and the heartbeat interval. */
   "link-slow": cause(["WARNING"], "network", cutOff),
+  /** The database or the WAL of a running member has been deleted, moved or replaced. */
+  "files-deleted": cause(["CRITICAL"], "unsafe-restart", [...outage, "no-leader", "task-failing"]),
 
   /** The cluster has two voters, and needs both. */
   "no-fault-tolerance": risk(["WARNING"], "no-fault-tolerance"),
-  /** The database or the WAL of a running member has been deleted, moved or replaced. */
-  "files-deleted": risk(["CRITICAL"], "unsafe-restart", [...outage, "no-leader", "task-failing"]),
   /** A background task has failed 3 times in a row, or is long overdue. */
   "task-failing": risk(["WARNING"], "task-failing"),
   /** A member that has peers is running with `--force-new-cluster`. */
