@@ -99,7 +99,7 @@ export class SimBucket implements ArchiveSource {
         );
       },
       remove: (paths, done) => {
-        if (rejects("remove", paths[0]!, done)) return;
+        if (paths.some((path) => rejects("remove", path, done))) return;
         this.requestCounts.remove += paths.length;
         request(() => {
           for (const path of paths) this.files.delete(path);
