@@ -14,7 +14,10 @@ import type { BackupOptions } from "../options.ts";
 import type { BackupFile } from "./backup-files.ts";
 import { catchError, ENCRYPTED_SUFFIX } from "./backup-store.ts";
 
-/** 40 bits of a recipient, which include its checksum. */
+/**
+ * 40 bits of a recipient, which include its checksum.
+ * @fixed because it is part of the names of stored backups
+ */
 const TAIL_LENGTH = 8;
 /** @fixed by the length of a file name. More recipients share the label's last part, a hash. */
 const MAX_LABEL_PARTS = 4;

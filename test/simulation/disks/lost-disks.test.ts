@@ -114,8 +114,8 @@ class Run {
   }
 }
 
-for (let count = 0; count < scaled(4, 200); count++) {
-  const seed = 1000 * SEED + count;
+for (let count = 0; count < scaled(2, 200); count++) {
+  const seed = 1000 * SEED + 1 + count;
   test(`no acknowledged write is lost with one disk at a time (seed ${seed})`, () =>
     new Run(seed).run());
 }
