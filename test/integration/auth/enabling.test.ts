@@ -42,10 +42,8 @@ class Writer {
 }
 
 test("no acknowledged write is lost while authentication is being enabled", () => {
-  const plan = drawPlan(1, { members: 3, faults: [] });
-  // With --auto-join, the members would wait for `etcd init`.
-  const features = new Set([...plan.features].filter((feature) => feature !== "autoJoin"));
-  const cluster = new SimCluster({ ...plan, features, clientCount: 0 });
+  const plan = drawPlan(1, { members: 3, faults: [], without: ["autoJoin"] });
+  const cluster = new SimCluster({ ...plan, clientCount: 0 });
   const workload = new Workload(cluster);
   for (const node of cluster.nodes) cluster.start(node);
   assert.ok(cluster.runUntil(() => cluster.nodes.every(({ isReady }) => isReady), TIMEOUT_MS));
