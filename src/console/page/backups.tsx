@@ -1,5 +1,6 @@
 // The backups page: the full backups and the restorable times at each member's destination.
 
+import type { MemberResult } from "../cluster-stats.ts";
 import { formatCount, formatTimestamp } from "../format.ts";
 import { type HealthReport, type Int64, toNumber } from "../messages.ts";
 import {
@@ -13,7 +14,7 @@ import {
   Size,
   Table,
 } from "./components.tsx";
-import { type MemberResult, useMemberQuery } from "./queries.ts";
+import { useMemberQuery } from "./queries.ts";
 
 interface Backup {
   readonly name: string;
