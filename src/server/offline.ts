@@ -32,9 +32,9 @@ export interface OfflineDeps {
 export interface OfflineDatabase {
   readonly backend: Backend;
   /** Runs a task that may commit. It throws if a commit fails, which the backend never reports. */
-  run<Result>(task: Task<Result>): Task<Result>;
+  readonly run: <Result>(task: Task<Result>) => Task<Result>;
   /** Drops the uncommitted changes, because an entry that failed may be partially applied. */
-  close(): Task;
+  readonly close: () => Task;
 }
 
 /** Opens or creates a database, which the caller must close. */

@@ -4,7 +4,7 @@ import type { ListOptions } from "../../server/backup/backup-store.ts";
 export interface FileStore {
   list(directory: string, options?: ListOptions): Promise<string[]>;
   /** See `MeasureFiles`. */
-  measure(names: readonly string[]): Promise<number[]>;
+  readonly measure: (names: readonly string[]) => Promise<number[]>;
   read(path: string): AsyncIterable<Uint8Array>;
   write(path: string, content: AsyncIterable<Uint8Array>): Promise<void>;
   /** Removes a file, and subdirectories that become empty. The file need not exist. */
