@@ -3,14 +3,14 @@
 
 import { parseEtcdUrl } from "../base/urls.ts";
 import type { LearnerPromotion } from "../server/cluster/learner-promotion.ts";
-import type { Membership } from "../server/cluster/membership.ts";
+import type { MembersDone, Membership } from "../server/cluster/membership.ts";
 import type { ReadBarrier } from "../server/replication/reads.ts";
 import type { MemberRecord, Members } from "../state/members.ts";
 import { Errors } from "../wire/errors.ts";
 import type { MemberInit, MemberListResponseInit } from "../wire/generated/messages/rpc-cluster.ts";
 import { Paths } from "../wire/generated/services.ts";
 import { type Method, type UnaryCall, type UnaryHandler, unary } from "../wire/rpc.ts";
-import { RpcError } from "../wire/status.ts";
+import { isOutcomeUnknown, RpcError } from "../wire/status.ts";
 import type { ResponseHeaders } from "./common/context.ts";
 import { afterReadBarrier, unaryRpc } from "./common/send.ts";
 
@@ -68,8 +68,14 @@ export function clusterMethods(admin: ClusterAdmin): [string, Method][] {
       const token = call.metadata("token") ?? call.metadata("authorization");
       // The leader re-authorizes a forwarded promotion, but it cannot see the client's certificate.
       // A client without a token must therefore send the request to the leader.
-      if (token === undefined && admin.promotionNeedsToken()) call.fail(Errors.NotLeader);
-      else admin.promote(id, sendMembers(call, respond), token);
+      if (token === undefined && admin.promotionNeedsToken()) return call.fail(Errors.NotLeader);
+      const done: MembersDone = (result) => {
+        if (result instanceof RpcError) call.mayHaveWritten = isOutcomeUnknown(result);
+        sendMembers(call, respond)(result);
+      };
+      // The promotion is proposed here or forwarded to the leader, possibly several times.
+      call.mayHaveWritten = true;
+      admin.promote(id, done, token);
     }),
     unaryRpc(Paths.Cluster.MemberList, (call, { linearizable }, respond) => {
       const ready = (): void => sendMembers(call, respond)(admin.members.all());

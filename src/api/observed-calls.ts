@@ -63,6 +63,14 @@ abstract class ObservedCall<Inner extends Caller & ResponseBuffer>
     return isCanceled;
   }
 
+  get mayHaveWritten(): boolean {
+    return this.inner.mayHaveWritten;
+  }
+
+  set mayHaveWritten(mayHaveWritten: boolean) {
+    this.inner.mayHaveWritten = mayHaveWritten;
+  }
+
   get buffer(): Uint8Array {
     return this.inner.buffer;
   }

@@ -35,7 +35,7 @@ export type { WatchResponse } from "../wire/generated/messages/rpc-watch.ts";
 export { SESSION_EXPIRED } from "../wire/lock-queue.ts";
 export { decodeUtf8 } from "../wire/protobuf/reader.ts";
 export { concatBytes } from "../wire/protobuf/writer.ts";
-export { Code, isError, RpcError } from "../wire/status.ts";
+export { Code, isError, isOutcomeUnknown, RpcError } from "../wire/status.ts";
 export { codeName } from "../wire/status-text.ts";
 export { withTimeout } from "./rpc/balancer.ts";
 export { bytes } from "./rpc/bytes.ts";

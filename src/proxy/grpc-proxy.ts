@@ -9,7 +9,7 @@
 // forwarded call has no deadline of its own, and ends when its client cancels it.
 
 import { hostname } from "node:os";
-import { failWith, MAX_IN_PLACE_BYTES, sendBytes } from "../api/common/send.ts";
+import { failWith, fitsInPlace, sendBytes } from "../api/common/send.ts";
 import { counters, gauges, type Metric, renderMetrics } from "../api/http/exposition.ts";
 import { json, notFound, plainText } from "../api/http/health-checks.ts";
 import { ObservedStreamCall } from "../api/observed-calls.ts";
@@ -52,7 +52,7 @@ import {
   type StreamHandler,
   unary,
 } from "../wire/rpc.ts";
-import { Code, RpcError } from "../wire/status.ts";
+import { Code, isOutcomeUnknown, RpcError } from "../wire/status.ts";
 import { KeepAliveCoalescer } from "./keep-alives.ts";
 import { Leasing } from "./leasing.ts";
 import { namespaceError, prefixStripper, type Translation, translationOf } from "./namespace.ts";
@@ -121,7 +121,7 @@ const identity = (bytes: Uint8Array): Uint8Array => bytes;
 
 /** Sends a large response in chunks, without a copy. Calls `done` once it is no longer needed. */
 function sendResponse(call: UnaryCall, response: Uint8Array, done: () => void): void {
-  if (response.length <= MAX_IN_PLACE_BYTES || call.sendFrom === undefined) {
+  if (fitsInPlace(call, response.length) || call.sendFrom === undefined) {
     sendBytes(call, response);
     done();
     return;
@@ -299,14 +299,21 @@ export class GrpcProxy {
     const forward = async (): Promise<Uint8Array> =>
       (await this.#leasing?.handle(path, translated, options)) ??
       (await this.#upstream.unary(method, translated, options));
-    if (path !== Paths.KV.Range) {
-      return translate.response(
-        await (effect === "write" ? this.#cache.write(forward) : forward()),
-      );
-    }
+    if (effect === "write") return translate.response(await this.#write(call, forward));
+    if (path !== Paths.KV.Range) return translate.response(await forward());
     if (this.#options.isOrdered) return translate.response(await this.#readMonotonically(forward));
     const read = async (): Promise<Uint8Array> => translate.response(await forward());
     return this.#cache.read(translated, options.token ?? "", read);
+  }
+
+  async #write(call: Caller, forward: () => Promise<Uint8Array>): Promise<Uint8Array> {
+    call.mayHaveWritten = true;
+    try {
+      return await this.#cache.write(forward);
+    } catch (error) {
+      if (error instanceof RpcError) call.mayHaveWritten = isOutcomeUnknown(error);
+      throw error;
+    }
   }
 
   /** Retries a read until its revision is at least the highest that any client has seen. */

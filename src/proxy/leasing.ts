@@ -50,7 +50,7 @@ import { EventType } from "../wire/generated/enums/kv.ts";
 import { CompareResult, CompareTarget } from "../wire/generated/enums/rpc-txn.ts";
 import { Paths } from "../wire/generated/services.ts";
 import { EMPTY_BYTES } from "../wire/protobuf/reader.ts";
-import { Code, RpcError } from "../wire/status.ts";
+import { isOutcomeUnknown, RpcError } from "../wire/status.ts";
 
 const REVOKE = "REVOKE";
 /** How long to leave a revoked key uncached, so that the other proxy's write can succeed. */
@@ -60,15 +60,6 @@ const RECHECK_MS = 1000;
 const RETRY_MS = 1000;
 /** Longer than a member takes to report that a request has timed out. */
 const GRANT_TIMEOUT_MS = 10_000;
-/** After an error with any other code, the write may still be applied. */
-const REJECTION_CODES: ReadonlySet<Code> = new Set([
-  Code.InvalidArgument,
-  Code.NotFound,
-  Code.OutOfRange,
-  Code.PermissionDenied,
-  Code.ResourceExhausted,
-  Code.Unauthenticated,
-]);
 /** When the cache has this many keys, reads of other keys are forwarded without being cached. */
 const MAX_CACHED_KEYS = 10_000;
 
@@ -311,7 +302,7 @@ export class Leasing {
         await Promise.race([changed, delay(this.#upstream.clock, RECHECK_MS)]);
       }
     } catch (error) {
-      const isRejected = error instanceof RpcError && REJECTION_CODES.has(error.code);
+      const isRejected = error instanceof RpcError && !isOutcomeUnknown(error);
       // A delayed transaction would accept our leasing keys, and could change a cached value.
       if (!isRejected && createRevisions.some((revision) => revision > 0)) {
         void this.close();

@@ -115,22 +115,23 @@ test("reads in the log are skipped without a local waiter, but a txn is still va
   }
 });
 
-test("a write that exceeds the quota is applied but returns NoSpace", () => {
+test("a write that exceeds the quota succeeds, and asks for the NOSPACE alarm", () => {
   const s = new AppliedState({ quotaBytes: 600 });
   assert.equal(s.put("a", "1").error, null);
   const outcome = s.put("b", "x".repeat(400));
-  assert.equal(outcome.error, Errors.NoSpace);
+  assert.equal(outcome.error, null);
   assert.equal(outcome.shouldRaiseNoSpace, true);
   assert.equal(s.value("b"), "x".repeat(400));
-  assert.equal(s.grant(1n).error, null);
+  assert.equal(s.grant(1n).shouldRaiseNoSpace, false);
   assert.equal(s.delete("b").error, null);
   s.store.sizeBytes = 600;
-  assert.equal(s.grant(2n).error, Errors.NoSpace);
+  assert.equal(s.grant(2n).shouldRaiseNoSpace, true);
   assert.notEqual(s.state.leases.find(2n), undefined);
-  assert.equal(s.delete("a").error, null);
-  assert.equal(s.txn({ failure: [{ requestDeleteRange: { key: bytes("a") } }] }).error, null);
+  assert.equal(s.delete("a").shouldRaiseNoSpace, false);
+  const deletion = { requestDeleteRange: { key: bytes("a") } };
+  assert.equal(s.txn({ failure: [deletion] }).shouldRaiseNoSpace, false);
   const put = { requestPut: { key: bytes("c") } };
-  assert.equal(s.txn({ failure: [{ requestTxn: { failure: [put] } }] }).error, Errors.NoSpace);
+  assert.equal(s.txn({ failure: [{ requestTxn: { failure: [put] } }] }).shouldRaiseNoSpace, true);
   // A request that fails for another reason gets that error.
   assert.equal(s.put("c", "", { lease: 77n }).error, Errors.LeaseNotFound);
 });

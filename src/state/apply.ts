@@ -2,9 +2,9 @@
 //
 // Apply is deterministic: an entry has the same effect on every member and on every replay,
 // whatever the clock, the configuration or the files on disk. The database size differs between
-// members, so the size must never affect the state, only the response. As in etcd, a request that
-// exceeds the quota is applied anyway and returns ErrNoSpace. Requests are rejected only once the
-// NOSPACE alarm has been replicated.
+// members, so the size must never affect the state. A request that exceeds the quota is applied
+// anyway, and succeeds, whereas etcd applies it and returns ErrNoSpace. Requests are rejected only
+// once the NOSPACE alarm has been replicated.
 //
 // Each entry goes through these checks, in order: admin permission, CORRUPT alarm, NOSPACE alarm,
 // key permissions. Its handler then runs. A handler that would block the event loop returns a job
@@ -155,10 +155,8 @@ function skipMalformed(error: unknown, outcome: ApplyOutcome): void {
 }
 
 function finish(state: State, outcome: ApplyOutcome): void {
-  if (outcome.error === null && !outcome.fitsQuota) {
-    outcome.error = Errors.NoSpace;
+  if (outcome.error === null && !outcome.fitsQuota)
     outcome.shouldRaiseNoSpace = !state.alarms.isActive(AlarmType.NOSPACE);
-  }
   // A transaction has already set its own revision.
   outcome.revision ||= state.mvcc.currentRevision;
   state.records.setApplied(outcome.index, outcome.term, state.mvcc.checksums.sum, outcome.idLow48);

@@ -86,6 +86,12 @@ export interface Caller {
    * call has completed. Any further response is then dropped.
    */
   readonly isCanceled: boolean;
+  /**
+   * Set by the code that proposes or forwards the call's write, and cleared only if the write is
+   * known to have had no effect. While it is set, the transport reports any error, eviction or
+   * abort as an unknown outcome (`reportedError`), so handlers need not tell the two cases apart.
+   */
+  mayHaveWritten: boolean;
   /** Set only if the call is audited. Called before the response, once per executed request. */
   readonly onEffect?: ((effect: RequestEffect) => void) | undefined;
 }
@@ -130,11 +136,8 @@ export interface ResponseSource {
 
 /** Lets a `ResponseSource` abort its response. */
 export interface ResponseStream {
-  /**
-   * Aborts a response that cannot be completed. The client sees a broken stream, and may repeat the
-   * request by itself unless `hasWritten` is set.
-   */
-  abort(hasWritten?: boolean): void;
+  /** Aborts a response that cannot be completed. The client sees a broken stream. */
+  abort(): void;
   /**
    * Makes the call end with `error` after the message, which gRPC clients then discard. The source
    * must still produce the announced number of bytes, as a well-formed message. Absent if the

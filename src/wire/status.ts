@@ -47,6 +47,42 @@ export function isError(error: unknown, expected: RpcError): boolean {
   return error instanceof RpcError && error.message === expected.message;
 }
 
+/** Clients take any other code for a request that had no effect, and may send it again. */
+const OUTCOME_UNKNOWN_CODES: ReadonlySet<Code> = new Set([
+  Code.Canceled,
+  Code.Unknown,
+  Code.DeadlineExceeded,
+  Code.Internal,
+  Code.Unavailable,
+]);
+
+/**
+ * etcd's Go client retries a write on another endpoint after this exact error, which promises that
+ * the write was not attempted.
+ */
+export const NO_CONNECTION_ERROR: RpcError = new RpcError(
+  Code.Unavailable,
+  "there is no connection available",
+);
+
+/** Reports whether a write that has failed with `error` may have been applied. */
+export function isOutcomeUnknown(error: RpcError): boolean {
+  return OUTCOME_UNKNOWN_CODES.has(error.code) && !isError(error, NO_CONNECTION_ERROR);
+}
+
+/**
+ * Returns the error with which a call ends. Every transport passes its errors through this
+ * function, so that none says "no effect" about a write that may have been applied.
+ */
+export function reportedError(
+  call: { readonly mayHaveWritten?: boolean | undefined },
+  error: RpcError,
+): RpcError {
+  if (call.mayHaveWritten !== true || isOutcomeUnknown(error)) return error;
+  const text = `etcdserver: the request may have been applied, but its call failed: ${error.message}`;
+  return new RpcError(Code.Unknown, text);
+}
+
 /** An `RpcError` in a form that can be thrown, for example in a task. It has the same message. */
 export class RpcFailure extends Error {
   readonly rpcError: RpcError;

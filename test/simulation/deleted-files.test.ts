@@ -2,13 +2,13 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { RETRY_ELSEWHERE_ERROR } from "../../src/server/admission/admission.ts";
 import { FILES_DELETED_ERROR } from "../../src/server/replication/internal-error.ts";
 import { Errors } from "../../src/wire/errors.ts";
 import { encodePutRequest, encodeRangeRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
 import { decodeSnapshotResponse } from "../../src/wire/generated/messages/rpc-maintenance.ts";
 import { Paths } from "../../src/wire/generated/services.ts";
 import type { HttpRequest } from "../../src/wire/rpc.ts";
+import { NO_CONNECTION_ERROR } from "../../src/wire/status.ts";
 import { FakeStream } from "../support/fake-call.ts";
 import type { MemberApi } from "./member-api.ts";
 import { TestCluster } from "./test-cluster.ts";
@@ -48,7 +48,7 @@ for (const role of ["follower", "leader"]) {
     const member = role === "leader" ? cluster.leader! : cluster.followers[0]!;
     cluster.diskOf(member).remove("/data");
     cluster.world.runFor(NOTICED_WITHIN_MS);
-    assert.equal(cluster.api(member).call(Paths.KV.Put, PUT).error, RETRY_ELSEWHERE_ERROR);
+    assert.equal(cluster.api(member).call(Paths.KV.Put, PUT).error, NO_CONNECTION_ERROR);
     const leader = cluster.leader!;
     assert.notEqual(leader, member);
     assert.ok(cluster.api(leader).complete(Paths.KV.Put, PUT).response);

@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { PeerError } from "../../src/io/peer-error.ts";
-import { RETRY_ELSEWHERE_ERROR } from "../../src/server/admission/admission.ts";
 import type { Member } from "../../src/server/member/member.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
 import { Errors } from "../../src/wire/errors.ts";
@@ -18,6 +17,7 @@ import {
 import { encodePutRequest, encodeRangeRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
 import { Paths } from "../../src/wire/generated/services.ts";
 import type { HttpRequest } from "../../src/wire/rpc.ts";
+import { NO_CONNECTION_ERROR } from "../../src/wire/status.ts";
 import { FakeStream, type FakeUnary } from "../support/fake-call.ts";
 import { flipBitIn } from "./corruption.ts";
 import type { MemberApi } from "./member-api.ts";
@@ -99,7 +99,7 @@ test("a hung member fails its health checks, stays live, and still reports its s
   const { status } = decodeHealthCheckResponse(api.call(Paths.Health.Check).response!);
   assert.equal(status, ServingStatus.NOT_SERVING);
   const put = encodePutRequest({ key: Buffer.from("key") });
-  assert.equal(api.call(Paths.KV.Put, put).error, RETRY_ELSEWHERE_ERROR);
+  assert.equal(api.call(Paths.KV.Put, put).error, NO_CONNECTION_ERROR);
   const report = api.call(Paths.Admin.Status);
   cluster.world.runFor(100);
   assert.ok(report.response !== undefined);

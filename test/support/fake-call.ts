@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { ClientInfo, type StreamCall, type UnaryCall } from "../../src/wire/rpc.ts";
-import type { RpcError } from "../../src/wire/status.ts";
+import { type RpcError, reportedError } from "../../src/wire/status.ts";
 
 export class FakeStream implements StreamCall {
   readonly remoteAddress = "127.0.0.1:1";
@@ -13,6 +13,7 @@ export class FakeStream implements StreamCall {
   queuedBytes = 0;
   heldBytes = 0;
   isCanceled = false;
+  mayHaveWritten = false;
   /** True if the client reads messages immediately. */
   readsImmediately = true;
   error: RpcError | undefined;
@@ -119,6 +120,7 @@ export class FakeUnary implements UnaryCall {
   readonly #metadata: Readonly<Record<string, string>>;
   buffer: Uint8Array = new Uint8Array(0);
   isCanceled = false;
+  mayHaveWritten = false;
   response: Uint8Array | undefined;
   error: RpcError | undefined;
 
@@ -143,7 +145,7 @@ export class FakeUnary implements UnaryCall {
   }
 
   fail(error: RpcError): void {
-    if (!this.isCanceled) this.error = error;
+    if (!this.isCanceled) this.error = reportedError(this, error);
     this.isCanceled = true;
   }
 

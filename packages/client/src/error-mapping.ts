@@ -6,6 +6,7 @@ import {
   type ErrorName,
   Errors,
   isError,
+  isOutcomeUnknown,
   RpcError,
   Unreachable,
   type WatchResponse,
@@ -15,23 +16,6 @@ import { EtcdError, type EtcdErrorCode } from "./etcd-error.ts";
 const errorNameByMessage = new Map<string, ErrorName>(
   Object.entries(Errors).map(([name, error]) => [error.message, name as ErrorName]),
 );
-
-/** A request that fails with one of these errors may still have been processed by the server. */
-const AMBIGUOUS_CODES: ReadonlySet<EtcdErrorCode> = new Set<EtcdErrorCode>([
-  "Canceled",
-  "DeadlineExceeded",
-  "Internal",
-  "Unavailable",
-  "Unknown",
-  "LeaderChanged",
-  "Stopped",
-  "Timeout",
-  "TimeoutDueToConnectionLost",
-  "TimeoutDueToLeaderFail",
-  "TimeoutWaitAppliedIndex",
-  // A retried write can end with this error even though an earlier attempt was applied.
-  "NoLeader",
-]);
 
 /**
  * Wraps an RpcError in an EtcdError and returns other errors unchanged. The message starts with
@@ -46,7 +30,7 @@ export function toEtcdError(thrown: unknown, operation: string, effect: "read" |
   const code = errorNameByMessage.get(thrown.message) ?? (codeName(thrown.code) as EtcdErrorCode);
   const cause = Errors[code as ErrorName] ?? thrown;
   const wasSent = !(thrown instanceof Unreachable);
-  const outcomeUnknown = effect === "write" && wasSent && AMBIGUOUS_CODES.has(code);
+  const outcomeUnknown = effect === "write" && wasSent && isOutcomeUnknown(thrown);
   const hint = outcomeUnknown ? " (the write may have been applied)" : "";
   const text = wasSent ? thrown.message : dialErrorReason(thrown);
   return new EtcdError(code, `${operation}: ${text}${hint}`, { cause, outcomeUnknown });

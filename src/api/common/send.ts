@@ -25,6 +25,11 @@ import type { ServiceContext } from "./context.ts";
  */
 export const MAX_IN_PLACE_BYTES: number = 256 << 10;
 
+/** Reports whether to encode a response in one step, instead of streaming it with `sendFrom`. */
+export function fitsInPlace(_call: UnaryCall, sizeBytes: number): boolean {
+  return sizeBytes <= MAX_IN_PLACE_BYTES;
+}
+
 /**
  * The size and write functions that the protobuf generator emits for each message. `Init` is the
  * type of the plain object that they encode.

@@ -17,7 +17,6 @@ import {
   type ResponseStream,
   type UnaryCall,
 } from "../../wire/rpc.ts";
-import { CallerError, Code } from "../../wire/status.ts";
 import type { ServiceContext } from "../common/context.ts";
 import { type FailableCall, runJobForCall } from "../common/run-for-call.ts";
 import { checkResponseSize, MAX_IN_PLACE_BYTES, sendBytes } from "../common/send.ts";
@@ -27,18 +26,9 @@ interface Response {
   /** The encoded fields that precede the body. */
   readonly head: Uint8Array;
   readonly body: ResponseBody;
-  /** True if the request has changed a key. */
-  readonly hasWritten: boolean;
   /** Called when the response is sent, or begins to be streamed. */
   readonly onSent?: (sizeBytes: number) => void;
 }
-
-/** Clients take ResourceExhausted, which etcd returns here, for a request that had no effect. */
-const APPLIED_BUT_TOO_LARGE = new CallerError(
-  Code.Unknown,
-  "etcdserver: the request was applied, but its response exceeds gRPC's limit of 2 GiB; " +
-    "do not retry it, and read the keys in pages",
-);
 
 /** With the smallest KeyValues, reading this much takes about 0.5 ms. */
 const COLLECTED_BYTES_PER_STEP = 16 << 10;
@@ -126,8 +116,7 @@ class BodySender implements ResponseSource {
     const sizeBytes = this.#sizeBytes;
     if (sizeBytes > MAX_MESSAGE_BYTES) {
       this.close();
-      if (this.#response.hasWritten) call.fail(APPLIED_BUT_TOO_LARGE);
-      else checkResponseSize(call, sizeBytes);
+      checkResponseSize(call, sizeBytes);
       return;
     }
     if (this.#message !== undefined) sendBytes(call, this.#message);
@@ -135,7 +124,7 @@ class BodySender implements ResponseSource {
       this.#member.mvcc.pins.abortCallbacks.set(this.#abort, this.#pinnedRevision);
       this.#stream = call.sendFrom!(sizeBytes, this);
       // The transport may have asked for a chunk already, and that read may have failed.
-      if (this.#hasFailed) this.#stream.abort(this.#response.hasWritten);
+      if (this.#hasFailed) this.#stream.abort();
     }
     this.#response.onSent?.(sizeBytes);
   }
@@ -181,6 +170,7 @@ class BodySender implements ResponseSource {
       clientInfo,
       remoteAddress,
       transport,
+      mayHaveWritten: false,
       metadata: () => undefined,
       fail: this.#abort,
       get isCanceled() {
@@ -197,7 +187,7 @@ class BodySender implements ResponseSource {
   readonly #abort = (): void => {
     this.#hasFailed = true;
     this.close();
-    this.#stream?.abort(this.#response.hasWritten);
+    this.#stream?.abort();
   };
 
   close(): void {

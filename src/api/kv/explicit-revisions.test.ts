@@ -93,10 +93,10 @@ test("an available revision is read, although the log entry does not name it", (
   assert.equal(proposed.success[2]!.requestRange!.revision, 0);
 });
 
-test("if a compaction overtakes the transaction, the error says that it was applied", (t) => {
+test("if a compaction overtakes the transaction, the error says that it may have been applied", (t) => {
   const api = mixedMember(t);
   api.call(Paths.KV.Compact, encodeCompactionRequest({ revision: 5 }));
   const { error } = api.complete(Paths.KV.Txn, encodeTxnRequest({ success: [write, readAt(2)] }));
-  assert.match(error!.message, /the transaction was applied/);
+  assert.match(error!.message, /may have been applied.*has been compacted/);
   assert.equal(api.member.status.revision, 6);
 });

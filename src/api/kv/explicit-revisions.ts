@@ -23,7 +23,7 @@ import {
   type RequestOp,
   type TxnRequest,
 } from "../../wire/generated/messages/rpc-txn.ts";
-import { CallerError, Code, type RpcError } from "../../wire/status.ts";
+import type { RpcError } from "../../wire/status.ts";
 import { OpField } from "../../wire/txn-cursor.ts";
 
 /** For each operation of each branch: its revision, 0 if it has none, or a nested transaction's. */
@@ -38,12 +38,6 @@ interface Guard {
   readonly mustSucceed: boolean;
   readonly error: RpcError;
 }
-
-const APPLIED_BUT_COMPACTED = new CallerError(
-  Code.Unknown,
-  "etcdserver: the transaction was applied, but a revision that it reads has been compacted " +
-    "since; do not retry it",
-);
 
 export class ExplicitRevisions {
   /** The highest of the revisions. */
@@ -111,8 +105,7 @@ export class ExplicitRevisions {
       }
     };
     restore(this.#branches, result.succeeded);
-    if (result.oldestRevision >= compactRevision) return null;
-    return result.hasWritten ? APPLIED_BUT_COMPACTED : Errors.Compacted;
+    return result.oldestRevision >= compactRevision ? null : Errors.Compacted;
   }
 }
 

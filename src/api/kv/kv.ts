@@ -314,5 +314,5 @@ function sendDeleted(
     return;
   }
   const head = encodeDeleteRangeResponse(response);
-  sendBody(member, call, { method: Paths.KV.DeleteRange, head, body, hasWritten: true });
+  sendBody(member, call, { method: Paths.KV.DeleteRange, head, body });
 }

@@ -54,7 +54,7 @@ export function whenPinnable(
 export function sendList<Item>(member: ServiceContext, call: UnaryCall, list: List<Item>): void {
   const { method, head } = list;
   const body = new ListBody(member.mvcc.currentRevision, list);
-  sendBody(member, call, { method, head, body, hasWritten: false });
+  sendBody(member, call, { method, head, body });
 }
 
 /** Returns a `List.encoder` that converts each item to a message for `encoder`. */

@@ -342,5 +342,5 @@ function sendTxn(
   }
   const head = new Uint8Array(headBytes);
   header.write(head, 0, result.revision, term);
-  sendBody(member, call, { method: METHOD, head, body, hasWritten: result.hasWritten, onSent });
+  sendBody(member, call, { method: METHOD, head, body, onSent });
 }

@@ -30,14 +30,13 @@ const put = { requestPut: { key: Buffer.from("other") } };
 class StalledCall extends FakeUnary {
   source: ResponseSource | undefined;
   sizeBytes = 0;
-  /** The argument of `abort`. */
   abortedAfterWrite: boolean | undefined;
 
   sendFrom(sizeBytes: number, source: ResponseSource): ResponseStream {
     this.source = source;
     this.sizeBytes = sizeBytes;
     this.isCanceled = true;
-    return { abort: (hasWritten) => (this.abortedAfterWrite = hasWritten) };
+    return { abort: () => (this.abortedAfterWrite = this.mayHaveWritten) };
   }
 
   readAll({ world }: MemberApi): Uint8Array {
@@ -152,6 +151,6 @@ test("a transaction reads nothing before its client does, up to the size limit o
   assert.equal(errorOf(ranges(270)).code, Code.ResourceExhausted);
   const { code, message } = errorOf([put, ...ranges(270)]);
   assert.equal(code, Code.Unknown);
-  assert.match(message, /the request was applied/);
+  assert.match(message, /may have been applied/);
   assert.deepEqual([...reads.map(({ mock }) => mock.callCount()), mvcc.pins.count], [0, 0, 0]);
 });

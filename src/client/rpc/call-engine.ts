@@ -27,6 +27,7 @@ import {
 } from "../../net/grpc/client-errors.ts";
 import type { Metadata } from "../../net/http2/client/request-encoder.ts";
 import { Errors } from "../../wire/errors.ts";
+import { Paths } from "../../wire/generated/services.ts";
 import { ProtoError } from "../../wire/protobuf/reader.ts";
 import { Code, isError, RpcError } from "../../wire/status.ts";
 import { Balancer, withTimeout } from "./balancer.ts";
@@ -317,7 +318,8 @@ export class CallEngine {
       // that the caller knows that the outcome is unknown. The exception is a lease call whose last
       // error states whether the lease exists, which settles the outcome.
       const isConclusive =
-        (error as RpcError).code === Code.NotFound || isError(error, Errors.LeaseExist);
+        (method.path === Paths.Lease.LeaseRevoke && isError(error, Errors.LeaseNotFound)) ||
+        isError(error, Errors.LeaseExist);
       throw isConclusive ? error : (ambiguousErrors[0] ?? error);
     } finally {
       if (--this.#openCallCount === 0) this.#onIdle();
@@ -359,7 +361,7 @@ export class CallEngine {
           route,
           timeoutMs,
           isSafeToRetry,
-          method.responseOwner,
+          method,
         );
         const { connection } = route;
         const response =
@@ -453,7 +455,7 @@ export class CallEngine {
     { openCalls }: Route,
     timeoutMs: number,
     isRetryable: boolean,
-    responseOwner?: object,
+    unary?: Pick<UnaryMethod<unknown, unknown>, "effect" | "responseOwner">,
   ): ConnectionCallOptions {
     const metadata = this.#metadata(options);
     return {
@@ -462,7 +464,8 @@ export class CallEngine {
       signal: options.signal,
       openCalls,
       isRetryable,
-      responseOwner,
+      isWrite: unary?.effect === "write",
+      responseOwner: unary?.responseOwner,
     };
   }
 

@@ -21,7 +21,7 @@ import {
   type StreamHandler,
   type UnaryCall,
 } from "../../wire/rpc.ts";
-import { Code, RpcError } from "../../wire/status.ts";
+import { Code, RpcError, reportedError } from "../../wire/status.ts";
 import { closeAfterError, containErrors } from "../grpc/error-boundary.ts";
 import type { GatewayCallMetrics } from "../grpc/metrics.ts";
 import { messageTooLarge, tooLargeToSend, unmarshalError } from "../grpc/text.ts";
@@ -61,6 +61,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
   }
 
   readonly transport = "gateway";
+  mayHaveWritten = false;
   readonly metrics: GatewayCallMetrics;
   readonly memoryAccount: MemoryAccount;
   readonly #peer: GatewayPeer;
@@ -244,7 +245,8 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
   #fail(error: RpcError, endedByMethod: boolean): void {
     this.#finish(endedByMethod, error);
     // Even the newest Patroni stays with a learner after FailedPrecondition, and loses its lease.
-    const sent = error === Errors.NotSupportedForLearner ? LEARNER_UNAVAILABLE : error;
+    const isLearner = error === Errors.NotSupportedForLearner;
+    const sent = reportedError(this, isLearner ? LEARNER_UNAVAILABLE : error);
     if (this.#isUnary) this.#output.fail(sent);
     else this.#messages.afterPending(() => this.#output.failStream(sent));
   }

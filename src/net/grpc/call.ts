@@ -20,7 +20,7 @@ import {
   type StreamHandler,
   type UnaryCall,
 } from "../../wire/rpc.ts";
-import { Code, RpcError } from "../../wire/status.ts";
+import { Code, RpcError, reportedError } from "../../wire/status.ts";
 import { ConnectionError, ErrorCode, MESSAGE_PREFIX_BYTES } from "../http2/frames.ts";
 import type { HeaderField } from "../http2/headers.ts";
 import type { PartialMessage } from "../http2/request-memory.ts";
@@ -74,6 +74,7 @@ export class GrpcCall implements UnaryCall, StreamCall, ResponseStream, StreamSi
     containErrors(GrpcCall.prototype, ["reserve", "sendFrom", "trySendParts"]);
   }
 
+  mayHaveWritten = false;
   readonly #stream: Http2Stream;
   readonly #route: Route;
   readonly #context: GrpcCallContext;
@@ -190,14 +191,15 @@ export class GrpcCall implements UnaryCall, StreamCall, ResponseStream, StreamSi
     return this;
   }
 
-  abort(hasWritten = false): void {
+  abort(): void {
     // gRPC clients report REFUSED_STREAM as Unavailable. It promises that the request had no effect
     // (RFC 9113, section 8.7), so they may also send the request again without being asked to.
-    this.#stream.reset(hasWritten ? ErrorCode.InternalError : ErrorCode.RefusedStream);
+    // After a write, `OpenStreams.resetStream` therefore replaces the code.
+    this.#stream.reset(ErrorCode.RefusedStream);
   }
 
   failAfterMessage(error: RpcError): void {
-    this.#stream.ending = { kind: "fields", fields: statusFields(error) };
+    this.#stream.ending = { kind: "fields", fields: this.#statusFields(error) };
   }
 
   /** Records the metrics for a successful unary response. */
@@ -395,16 +397,24 @@ export class GrpcCall implements UnaryCall, StreamCall, ResponseStream, StreamSi
     const { methods, limitReports } = this.#context.metrics;
     limitReports?.recordError(methods[this.#route.index]!.method, error);
     if (error === requestStalled) limitReports?.recordTransport("stall");
-    this.#countCall(error.code);
+    this.#countCall(reportedError(this, error).code);
     // Clients would report a status in the middle of a message as a protocol error, and not retry.
     if (this.#unsentMessageBytes > 0) {
       this.abort();
       return;
     }
     const stream = this.#stream;
-    const status = statusFields(error);
+    const status = this.#statusFields(error);
     const fields = stream.headersSent ? status : [...GRPC_HEAD, ...status];
     stream.sender.end(stream, { kind: "fields", fields });
+  }
+
+  #statusFields(error: RpcError): HeaderFields {
+    const { code, message } = reportedError(this, error);
+    return [
+      ["grpc-status", String(code)],
+      ["grpc-message", percentEncode(message)],
+    ];
   }
 
   get #outcomes(): RequestCounter | undefined {
@@ -569,11 +579,4 @@ class MessageReader implements PartialMessage {
     this.#sink.onReadError(error);
     return end;
   }
-}
-
-function statusFields(error: RpcError): HeaderFields {
-  return [
-    ["grpc-status", String(error.code)],
-    ["grpc-message", percentEncode(error.message)],
-  ];
 }

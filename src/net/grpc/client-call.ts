@@ -10,7 +10,7 @@
 
 import { offAbort, onAbort } from "../../base/on-abort.ts";
 import { monotonicMs } from "../../io/system-clock.ts";
-import { Code, RpcError } from "../../wire/status.ts";
+import { Code, RpcError, reportedError } from "../../wire/status.ts";
 import type {
   ClientSession,
   RequestStream,
@@ -31,6 +31,8 @@ export interface CallOptions {
   readonly openCalls?: Set<OpenCall> | undefined;
   /** See `OpenCall`. */
   readonly isRetryable?: boolean | undefined;
+  /** True for a unary call that can change something. Only the server can report its rejection. */
+  readonly isWrite?: boolean | undefined;
   /**
    * Owns the response's reservation in `CallLimits.receiveMemory`, and must release it. By default,
    * the reservation ends when the message is complete.
@@ -137,6 +139,7 @@ type LostReason = () => string;
 
 export class Http2Call implements ClientStream, ResponseSink, OpenCall {
   readonly isRetryable: boolean;
+  readonly mayHaveWritten: boolean;
   readonly #session: ClientSession;
   readonly #stream: RequestStream;
   readonly #limits: CallLimits;
@@ -191,6 +194,7 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
       this.#deadlineMs = monotonicMs() + timeoutMs;
     }
     this.isRetryable = options.isRetryable ?? false;
+    this.mayHaveWritten = options.isWrite ?? false;
     this.#openCalls = options.openCalls;
     this.#openCalls?.add(this);
     this.#signal = options.signal;
@@ -301,11 +305,12 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
     if (http !== 200) {
       const code = codeOfHttpStatus[http] ?? Code.Unknown;
       const text = `unexpected HTTP status code received from server: ${http}`;
-      this.abort(new RpcError(code, text));
+      this.#status = new RpcError(code, text);
     } else if (head.contentType?.startsWith("application/grpc") !== true) {
       const text = `received unexpected content-type "${head.contentType ?? ""}"`;
-      this.abort(new RpcError(Code.Unknown, text));
+      this.#status = new RpcError(Code.Unknown, text);
     }
+    if (this.#status !== undefined) this.abort(this.#status);
   }
 
   onData(bytes: Uint8Array): void {
@@ -350,7 +355,9 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
   #settle(failure: RpcError | Unprocessed | undefined): void {
     if (this.#isSettled) return;
     this.#isSettled = true;
-    this.#failure = failure;
+    // A reset, or a limit on the response, ends the call although the server may have executed it.
+    const isOwnError = failure instanceof RpcError && failure !== this.#status;
+    this.#failure = isOwnError ? reportedError(this, failure) : failure;
     this.#endReservation();
     clearTimeout(this.#timer);
     this.#openCalls?.delete(this);

@@ -17,7 +17,7 @@
 
 import type { Socket } from "node:net";
 import { systemErrorText } from "../../base/file-error.ts";
-import { Code, RpcError } from "../../wire/status.ts";
+import { Code, NO_CONNECTION_ERROR, RpcError } from "../../wire/status.ts";
 import { connectSocket, lookupTimeoutOf } from "../connect.ts";
 import { DnsError } from "../dns-query.ts";
 import { ClientSession } from "../http2/client/client-session.ts";
@@ -174,7 +174,7 @@ export class Channel implements Connection {
   stream(path: string, options: CallOptions): Http2Call {
     const session = this.#session;
     if (this.#state !== "ready" || session?.isOpen !== true) {
-      throw new Unprocessed(new RpcError(Code.Unavailable, "there is no connection available"));
+      throw new Unprocessed(NO_CONNECTION_ERROR);
     }
     const { metadata, timeoutMs = Number.POSITIVE_INFINITY } = options;
     if (timeoutMs <= 0) throw CONTEXT_DEADLINE_EXCEEDED;

@@ -350,6 +350,7 @@ export class Http2Connection implements SenderOwner, OpenStreamsOwner, PingListe
     this.#context.goAwayCounts[error.code]!++;
     if (error.code === ErrorCode.EnhanceYourCalm) this.#report("flood", error.message);
     else if (error.code === ErrorCode.SettingsTimeout) this.#report("stall", error.message);
+    this.#streams.resetBeforeGoAway(error.code);
     this.#sendGoAway(this.#receiver.lastStreamId, error.code, error.message);
     this.#linger();
   }

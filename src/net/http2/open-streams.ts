@@ -159,8 +159,19 @@ export class OpenStreams implements StreamConnection {
   }
 
   resetStream(stream: Http2Stream, code: ErrorCode): void {
-    this.#sendReset(stream.id, code);
+    this.#sendReset(stream.id, reportedCode(stream, code));
     this.remove(stream);
+  }
+
+  /**
+   * Call this before a GOAWAY with an error. grpc-js and grpc-java report its code for every open
+   * call, so the calls that must not end with that code are reset first.
+   */
+  resetBeforeGoAway(code: ErrorCode): void {
+    for (const stream of this.table.all()) {
+      const reported = reportedCode(stream, code);
+      if (reported !== code) this.#sendReset(stream.id, reported);
+    }
   }
 
   /** Resets a stream that may have been closed already, or never opened. */
@@ -225,6 +236,16 @@ export class OpenStreams implements StreamConnection {
     this.#sender.sendUint32Frame(FrameType.RstStream, streamId, code);
     this.#recentlyReset.add(streamId);
   }
+}
+
+/**
+ * Like `reportedError`, for the code that ends a stream. gRPC clients report several codes as a
+ * rejection, such as ENHANCE_YOUR_CALM as ResourceExhausted, and retry after REFUSED_STREAM.
+ * NO_ERROR follows a complete response, and CANCEL leaves the outcome open.
+ */
+function reportedCode({ sink }: Http2Stream, code: ErrorCode): ErrorCode {
+  const isSafe = code === ErrorCode.NoError || code === ErrorCode.Cancel;
+  return isSafe || sink.mayHaveWritten !== true ? code : ErrorCode.InternalError;
 }
 
 // The most recently reset stream IDs. Frames that the client had already sent on them must be

@@ -14,6 +14,8 @@ import type { RequestMemory } from "./request-memory.ts";
 
 /** Receives a stream's events. `bytes` is valid only until `onData` returns. */
 export interface StreamSink {
+  /** See `Caller.mayHaveWritten`. */
+  readonly mayHaveWritten?: boolean;
   onData(bytes: Uint8Array, start: number, end: number): void;
   /** The client has half-closed the stream. */
   onEnd(): void;

@@ -27,8 +27,7 @@ import { sleep, type Task, type TaskScope } from "../../io/task.ts";
 import { requestCostBytes } from "../../state/apply.ts";
 import type { AuthInfo } from "../../state/auth/permissions.ts";
 import { Errors } from "../../wire/errors.ts";
-import type { Caller } from "../../wire/rpc.ts";
-import type { Proposals, Waiter } from "../replication/proposals.ts";
+import type { CancelableCall, Proposals, Waiter } from "../replication/proposals.ts";
 import type { BulkWindow } from "./bulk-window.ts";
 import type { FlowControl } from "./flow-control.ts";
 import { MAX_SPACE_WAIT_MS, type SpaceBudget } from "./space-budget.ts";
@@ -54,7 +53,7 @@ interface WaitingWrite {
   readonly authInfo: AuthInfo;
   readonly waiter: Waiter;
   /** Undefined for the member's own writes. */
-  readonly call: Pick<Caller, "isCanceled"> | undefined;
+  readonly call: CancelableCall | undefined;
   readonly arrivedAtMs: number;
 }
 

@@ -15,7 +15,7 @@ import { attempt, sleep, type Task, type TaskScope, waitFor } from "../../io/tas
 import type { Raft } from "../../raft/raft.ts";
 import { idText, type MemberRecord, type Members } from "../../state/members.ts";
 import { Errors } from "../../wire/errors.ts";
-import { RpcError } from "../../wire/status.ts";
+import { RpcError, reportedError } from "../../wire/status.ts";
 import { requestTimeoutMs } from "../options.ts";
 import { decodePeerMembers, errorTextOf, queryPeer } from "../peer-http.ts";
 import type { AppliedWait } from "../replication/applied-wait.ts";
@@ -96,8 +96,11 @@ export class LearnerPromotion {
         // An earlier attempt succeeded. Respond once this member has applied the promotion too.
         if (members.find(id)?.isLearner === false) return members.all();
       } else if (!(result instanceof Error) && result !== Errors.NotLeader) {
-        // RpcError does not extend Error, so this includes a final rejection.
-        return result;
+        // RpcError does not extend Error, so this includes a final rejection. That says nothing
+        // about an earlier attempt, which may still be applied.
+        return result instanceof RpcError
+          ? reportedError({ mayHaveWritten: isInDoubt }, result)
+          : result;
       }
       yield* sleep(clock, RETRY_MS);
     }

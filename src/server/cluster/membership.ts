@@ -176,6 +176,7 @@ export class Membership {
     const pending = this.#pending.get(outcome.idLow48);
     if (pending === undefined) return;
     this.#pending.delete(outcome.idLow48);
+    if (outcome.error !== null && pending.call !== undefined) pending.call.mayHaveWritten = false;
     const result = outcome.error ?? members.all();
     const { type, nodeId } = pending.change;
     this.#responses.push(() => {
@@ -242,8 +243,10 @@ export class Membership {
     // No leader can take the change now, so `tick` retries it.
     if (result === "unavailable") return;
     pending.isAccepted = true;
-    if (result === "ok") this.#deps.wake();
-    else this.#fail(idLow, proposalDropped);
+    if (result === "ok") {
+      if (pending.call !== undefined) pending.call.mayHaveWritten = true;
+      this.#deps.wake();
+    } else this.#fail(idLow, proposalDropped);
   }
 
   #timeoutError({ startedAtMs }: PendingChange): RpcError {

@@ -19,7 +19,6 @@ import type { MaintenanceSubsystem } from "../maintenance/subsystem.ts";
 import type { PauseMeter } from "../pause-meter.ts";
 import type { ApplyListener } from "../replication/applier.ts";
 import type { Peers } from "../replication/peers.ts";
-import type { Waiter } from "../replication/proposals.ts";
 import type { ReplicationSubsystem } from "../replication/subsystem.ts";
 import type { SnapshotSubsystem } from "../snapshots/subsystem.ts";
 import type { EventLog } from "../usage/event-log.ts";
@@ -139,13 +138,13 @@ export class Reactions implements ApplyListener {
     events.compacted(state.mvcc.compactRevision);
   }
 
-  quotaExceeded(waiter: Waiter | undefined): void {
+  quotaExceeded(isAwaited: boolean): void {
     // A learner does not raise NOSPACE for entries that it merely replicates. The alarm is
     // cluster-wide, so a standby with a full quota would block writes on the voters.
     // Neither does a member that counts live data, because it may be replaying an old entry.
     const { raft, state } = this.#deps;
-    if (waiter === undefined && (raft.isLearner || !state.quota.countsFile)) return;
-    this.#deps.admission.spaceAlarm.raise(waiter);
+    if (!isAwaited && (raft.isLearner || !state.quota.countsFile)) return;
+    this.#deps.admission.spaceAlarm.raise();
   }
 
   membershipChanged(outcome: ConfChangeOutcome): void {

@@ -21,7 +21,7 @@ import { RequestField } from "../../wire/internal-raft-request.ts";
 import { confChangeOf } from "../conf-change.ts";
 import { requestTypeName, type ServerMetrics } from "../server-metrics.ts";
 import type { LogSnapshots } from "../snapshots/log-snapshots.ts";
-import type { Proposals, Waiter } from "./proposals.ts";
+import type { Proposals } from "./proposals.ts";
 import type { Reads } from "./reads.ts";
 
 /** The latest reading of the monotonic clock, for hot paths that cannot afford to read it again. */
@@ -37,8 +37,8 @@ export interface ApplyListener {
   becameLeader(): void;
   clusterVersionSet(): void;
   compactionScheduled(): void;
-  /** An entry exceeded the backend quota. The listener must fail its `waiter`, if it has one. */
-  quotaExceeded(waiter: Waiter | undefined): void;
+  /** An entry exceeded the backend quota. `isAwaited` is true if this member has proposed it. */
+  quotaExceeded(isAwaited: boolean): void;
   membershipChanged(outcome: ConfChangeOutcome): void;
 }
 
@@ -152,8 +152,9 @@ export class Applier {
     }
     if (outcome.compaction !== null) this.#deps.listener.compactionScheduled();
     const { listener, proposals } = this.#deps;
-    if (outcome.shouldRaiseNoSpace) listener.quotaExceeded(proposals.takeWaiter(outcome, nowMs));
-    else proposals.settle(outcome, nowMs);
+    if (outcome.shouldRaiseNoSpace)
+      listener.quotaExceeded(proposals.isAwaited(outcome.idHigh, outcome.idLow48));
+    proposals.settle(outcome, nowMs);
   }
 
   /** Stops the member at an entry that this version cannot apply. Rethrows any other error. */

@@ -71,7 +71,8 @@ export function mayStillApply(error: RpcError): boolean {
  */
 const neverProposed: RpcError = new RpcError(Code.DeadlineExceeded, "context deadline exceeded");
 
-export type CancelableCall = Pick<Caller, "isCanceled">;
+/** The call on whose behalf an entry is proposed. */
+export type CancelableCall = Pick<Caller, "isCanceled" | "mayHaveWritten">;
 
 interface Failure {
   readonly waiter: Waiter;
@@ -81,7 +82,6 @@ interface Failure {
 interface HeldProposal {
   readonly low: number;
   readonly data: Uint8Array;
-  readonly call: CancelableCall | undefined;
 }
 
 type ProposalRaft = Pick<
@@ -202,7 +202,7 @@ export class Proposals {
     const data = this.#slab.allocate(sizeBytes);
     writeProposal(data, 0, high, low, field, bytes, start, end, username, authRevision);
     waiter.proposedAtMs = arrivedAtMs;
-    this.#waiters.add(low, waiter, sizeBytes);
+    this.#waiters.add(low, waiter, sizeBytes, call);
     this.#proposedBytes += sizeBytes;
     this.#proposeToRaft(data, low, call);
   }
@@ -224,9 +224,10 @@ export class Proposals {
   #proposeToRaft(data: Uint8Array, low: number, call: CancelableCall | undefined): void {
     const result = this.#raft.propose(data);
     if (result === "ok") {
+      if (call !== undefined) call.mayHaveWritten = true;
       this.#wake();
     } else if (result === "unavailable" && this.#awaitingLeader.length < MAX_HELD_PROPOSALS) {
-      this.#awaitingLeader.push({ low, data, call });
+      this.#awaitingLeader.push({ low, data });
       this.#awaitingLeaderBytes += data.length;
     } else {
       this.#fail(low, result === "dropped" ? proposalDropped : Errors.NoLeader);
@@ -245,7 +246,8 @@ export class Proposals {
     const queued = this.#awaitingLeader;
     this.#awaitingLeader = [];
     this.#awaitingLeaderBytes = 0;
-    for (const { low, data, call } of queued) {
+    for (const { low, data } of queued) {
+      const call = this.#waiters.callOf(low);
       if (call?.isCanceled === true) this.#fail(low, Errors.Canceled);
       else if (this.#waiters.get(low) !== undefined) this.#proposeToRaft(data, low, call);
     }
@@ -262,23 +264,16 @@ export class Proposals {
       this.#clock.monotonicMs() + LOST_PROPOSAL_GRACE_ELECTION_TIMEOUTS * this.#electionMs;
   }
 
-  /**
-   * Ends the proposal of an applied entry and returns its waiter, which the caller must settle or
-   * fail. Returns undefined if no caller on this member waits for the entry.
-   */
-  takeWaiter(outcome: ApplyOutcome, nowMs: number): Waiter | undefined {
-    if (outcome.idHigh !== this.#ids.high) return undefined;
-    const waiter = this.#removeWaiter(outcome.idLow48);
-    if (waiter === undefined) return undefined;
-    const seconds = (nowMs - waiter.proposedAtMs!) / 1000;
-    this.#metrics.requestSeconds.observe(outcome.field, outcome.error === null, seconds);
-    return waiter;
-  }
-
   /** Passes the result to the waiting caller, if the entry was proposed by this member. */
   settle(outcome: ApplyOutcome, nowMs: number): void {
-    const waiter = this.takeWaiter(outcome, nowMs);
+    if (outcome.idHigh !== this.#ids.high) return;
+    const call = this.#waiters.callOf(outcome.idLow48);
+    const waiter = this.#removeWaiter(outcome.idLow48);
     if (waiter === undefined) return;
+    const hadNoEffect = outcome.error !== null || outcome.txn?.hasWritten === false;
+    if (hadNoEffect && call !== undefined) call.mayHaveWritten = false;
+    const seconds = (nowMs - waiter.proposedAtMs!) / 1000;
+    this.#metrics.requestSeconds.observe(outcome.field, outcome.error === null, seconds);
     try {
       waiter.settle(outcome);
     } catch (error) {
@@ -360,6 +355,7 @@ export class WaiterRing<Waiter> {
   #slots: (Waiter | undefined)[] = emptySlots(INITIAL_SLOTS);
   /** The size of each slot's log entry. */
   #entryBytes = new Uint32Array(INITIAL_SLOTS);
+  #calls: (CancelableCall | undefined)[] = emptySlots(INITIAL_SLOTS);
   /** No ID below this one has a waiter. */
   #tail = 0;
   #newest = -1;
@@ -370,13 +366,14 @@ export class WaiterRing<Waiter> {
   }
 
   /** Adds a waiter. `id` must be greater than all IDs before it. */
-  add(id: number, waiter: Waiter, entryBytes = 0): void {
+  add(id: number, waiter: Waiter, entryBytes = 0, call?: CancelableCall): void {
     assert(id > this.#newest, "a proposal id is not greater than the last one", id, this.#newest);
     if (this.#size === 0) this.#tail = id;
     if (id - this.#tail >= this.#slots.length) this.#ensureCapacity(id);
     this.#newest = id;
     this.#slots[id & (this.#slots.length - 1)] = waiter;
     this.#entryBytes[id & (this.#slots.length - 1)] = entryBytes;
+    this.#calls[id & (this.#slots.length - 1)] = call;
     this.#size++;
   }
 
@@ -390,11 +387,17 @@ export class WaiterRing<Waiter> {
     return this.#entryBytes[id & (this.#slots.length - 1)]!;
   }
 
+  /** Returns the call that was added with `id`, while `id` has a waiter. */
+  callOf(id: number): CancelableCall | undefined {
+    return this.get(id) === undefined ? undefined : this.#calls[id & (this.#slots.length - 1)];
+  }
+
   /** Removes and returns the waiter of `id`, if there is one. */
   take(id: number): Waiter | undefined {
     const waiter = this.get(id);
     if (waiter === undefined) return undefined;
     this.#slots[id & (this.#slots.length - 1)] = undefined;
+    this.#calls[id & (this.#slots.length - 1)] = undefined;
     this.#size--;
     return waiter;
   }
@@ -423,12 +426,15 @@ export class WaiterRing<Waiter> {
     if (length === this.#slots.length) return;
     const slots = emptySlots<Waiter>(length);
     const entryBytes = new Uint32Array(length);
+    const calls = emptySlots<CancelableCall>(length);
     for (let at = tail; at <= this.#newest; at++) {
       slots[at & (length - 1)] = this.get(at);
       entryBytes[at & (length - 1)] = this.entryBytesOf(at);
+      calls[at & (length - 1)] = this.callOf(at);
     }
     this.#slots = slots;
     this.#entryBytes = entryBytes;
+    this.#calls = calls;
   }
 }
 

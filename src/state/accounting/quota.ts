@@ -2,8 +2,7 @@
 //
 // etcd compares the quota with the size of the database file, so free pages and old revisions can
 // exhaust it. With auto-maintenance, only live data counts (mvcc/space-usage.ts). The quota and the
-// file differ between members, so they may affect the response to an entry, but never the
-// replicated state.
+// file differ between members, so they may raise an alarm, but never affect the result of an entry.
 
 import { PutView, viewPut } from "../../wire/kv-requests.ts";
 import { OpField, TxnCursor, TxnPart } from "../../wire/txn-cursor.ts";

@@ -6,7 +6,6 @@ import { test } from "node:test";
 import type { Member } from "../../../src/server/member/member.ts";
 import type { AutoCompaction } from "../../../src/server/options.ts";
 import type { ApplyOutcome } from "../../../src/state/outcome.ts";
-import { Errors } from "../../../src/wire/errors.ts";
 import { encodePutRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
 import { AlarmType } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
@@ -180,7 +179,7 @@ test("a backend that is slower than the WAL applies backpressure to writers", ()
   );
 });
 
-test("a put that exceeds the quota at apply time fails only after NOSPACE is raised", () => {
+test("a put that exceeds the quota at apply time succeeds, and NOSPACE is raised", () => {
   const cluster = TestCluster.started({
     seed: 8,
     size: 3,
@@ -190,9 +189,9 @@ test("a put that exceeds the quota at apply time fails only after NOSPACE is rai
   const follower = cluster.running.find((member) => member !== cluster.leader)!;
   const request = encodePutRequest({ key: Buffer.from("key"), value: new Uint8Array(200_000) });
   const seen: unknown[] = [];
-  const record = (error: unknown): void => void seen.push(error, follower.status.alarms.length > 0);
+  const record = (error: unknown): void => void seen.push(error);
   const waiter = { settle: ({ error }: ApplyOutcome) => record(error), fail: record };
   follower.admission.writeInternal(RequestField.Put, request, waiter);
-  assert.ok(cluster.until(() => seen.length > 0));
-  assert.deepEqual(seen, [Errors.NoSpace, true]);
+  assert.ok(cluster.until(() => seen.length > 0 && follower.status.alarms.length > 0));
+  assert.deepEqual(seen, [null]);
 });

@@ -2,11 +2,7 @@
 // ID. A linearizable read must return a revision that was current at some point between the request
 // and the response. A serializable read may return any committed revision.
 
-import {
-  HUNG_ERROR,
-  RETRY_ELSEWHERE_ERROR,
-  THROTTLED_ERROR,
-} from "../../../src/server/admission/admission.ts";
+import { HUNG_ERROR, THROTTLED_ERROR } from "../../../src/server/admission/admission.ts";
 import { QUARANTINED_ERROR } from "../../../src/server/replication/internal-error.ts";
 import { Errors } from "../../../src/wire/errors.ts";
 import type { ResponseHeader } from "../../../src/wire/generated/messages/rpc.ts";
@@ -30,7 +26,7 @@ import {
   encodeTxnResponse,
 } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
-import { RpcError } from "../../../src/wire/status.ts";
+import { NO_CONNECTION_ERROR, RpcError } from "../../../src/wire/status.ts";
 import { alarmTexts } from "./alarm-model.ts";
 import type { Expected, Oracle } from "./oracle.ts";
 import { require, Violation } from "./violation.ts";
@@ -71,7 +67,7 @@ const TRANSIENT_ERRORS: ReadonlySet<RpcError> = new Set([
   Errors.LeaderChanged,
   Errors.Stopped,
   QUARANTINED_ERROR,
-  RETRY_ELSEWHERE_ERROR,
+  NO_CONNECTION_ERROR,
   HUNG_ERROR,
   THROTTLED_ERROR,
   Errors.RequestTooManyRequests,
@@ -109,8 +105,9 @@ export function checkResponse(
     checkQuotaError(sent, response);
     return;
   }
-  // This error can come before or after the write. The model covers the rejections by an alarm.
-  if (response === Errors.NoSpace && mayExceedQuota(oracle, sent)) return;
+  // The quota rejects a write before it is proposed. The model covers the rejections by an alarm.
+  const isUnproposed = sent.requestId === undefined;
+  if (response === Errors.NoSpace && isUnproposed && mayExceedQuota(oracle, sent)) return;
   // Members, users and roles are compared at the end of the run.
   if (/^\/etcdserverpb\.(Cluster|Auth)\//.test(sent.path)) return;
   if (sent.path === "/etcdserverpb.Maintenance/Downgrade") return;
