@@ -6,13 +6,13 @@
 
 import { shortDurationText } from "../base/duration-text.ts";
 import { latin1, latin1Bytes } from "../base/latin1.ts";
+import { memoryPlan } from "../base/memory-plan.ts";
 import type { PrefixQuotas } from "../server/admission/prefix-quotas.ts";
 import { rangeEndOfPrefix } from "../server/admission/prefix-scan.ts";
 import type { Authentication } from "../server/auth/authentication.ts";
 import type { Health } from "../server/health/health.ts";
 import type { Audience } from "../server/health/redaction.ts";
 import type { AutoMaintenance } from "../server/maintenance/auto-maintenance.ts";
-import { scaleToMemory } from "../server/options.ts";
 import type { ReadBarrier } from "../server/replication/reads.ts";
 import {
   findPatterns,
@@ -45,7 +45,6 @@ import { Paths } from "../wire/generated/services.ts";
 import type { Method, UnaryCall } from "../wire/rpc.ts";
 import { Code, RpcError } from "../wire/status.ts";
 import type { ServiceContext } from "./common/context.ts";
-import { MAX_RESPONSE_MEMORY_BYTES } from "./common/response-memory.ts";
 import { afterReadBarrier, unaryRpc } from "./common/send.ts";
 import { inGivenOrder, itemEncoder, sendList, whenPinnable } from "./kv/list-sender.ts";
 
@@ -105,7 +104,7 @@ const usageEncoder = itemEncoder(
 
 function usageMethod(member: AdminDeps): [string, Method] {
   const method = Paths.Admin.Usage;
-  const maxHeldBytes = scaleToMemory(member.options, MAX_RESPONSE_MEMORY_BYTES);
+  const maxHeldBytes = memoryPlan(member.options.memoryBytes).usageResponses;
   /** The rows of all responses that are being sent. */
   let totalHeldBytes = 0;
   return unaryRpc(method, (call, { prefix, depth }) => {

@@ -3,13 +3,14 @@
 
 import { copyBytes } from "../base/copy-bytes.ts";
 import { ETCD_VERSION } from "../base/etcd-version.ts";
+import { memoryPlan } from "../base/memory-plan.ts";
 import { attempt, race, sleep, type Task, type TaskScope, waitFor } from "../io/task.ts";
 import type { WriteAdmission } from "../server/admission/admission.ts";
 import type { Authentication } from "../server/auth/authentication.ts";
 import { majorMinor, needsFullStop } from "../server/cluster/version-monitor.ts";
 import type { Defragmenter } from "../server/maintenance/defragmenter.ts";
 import type { MemberStatus } from "../server/member/status.ts";
-import { debtAllowanceBytes, scaleToMemory } from "../server/options.ts";
+import { debtAllowanceBytes } from "../server/options.ts";
 import { toInternalError } from "../server/replication/internal-error.ts";
 import type { ReadBarrier } from "../server/replication/reads.ts";
 import type { KeyValueHash } from "../state/mvcc/hash.ts";
@@ -183,8 +184,8 @@ const STALL_TIMEOUT_MS = 60_000;
 const MAX_PINNED_MULTIPLE = 2;
 const PIN_CHECK_INTERVAL_MS = 1000;
 
-/** Each download holds a chunk of at least 1 MiB. A member with little memory allows fewer. */
-const MAX_DOWNLOADS = 256;
+/** Each download holds a chunk of at least this size. */
+const DOWNLOAD_OVERHEAD_BYTES = 1 << 20;
 
 const tooManyDownloads = new RpcError(
   Code.ResourceExhausted,
@@ -218,7 +219,10 @@ function* streamSnapshot(
   call: StreamCall,
   downloads: Set<StreamCall>,
 ): Task {
-  if (downloads.size >= scaleToMemory(member.options, MAX_DOWNLOADS)) {
+  if (
+    downloads.size * DOWNLOAD_OVERHEAD_BYTES >=
+    memoryPlan(member.options.memoryBytes).downloads
+  ) {
     call.fail(tooManyDownloads);
     return;
   }

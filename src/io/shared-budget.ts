@@ -21,8 +21,8 @@
 //   SendQueue      rejects new streams while a connection has 64 MiB of responses queued
 //   WatchStream    stops sending while the client is not reading, then catches up from history
 //
-// Internal queues, such as proposals and unapplied entries, have their own limits, which are lower
-// on a host with little memory (`scaleToMemory`).
+// Internal queues, such as proposals and unapplied entries, have their own limits.
+// base/memory-plan.ts sizes them all.
 //
 // A full budget never rejects a request, because one client could then lock out all others.
 // Instead, it evicts: it aborts work of the clients that filled it, which frees their memory. Each

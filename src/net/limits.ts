@@ -1,5 +1,6 @@
 // All transport limits and their rationale. `Limits` holds the configurable subset.
 
+import { memoryPlan } from "../base/memory-plan.ts";
 import { memoryLimitBytes } from "../io/host-limits.ts";
 
 export interface Limits {
@@ -34,7 +35,7 @@ export const defaultLimits: Limits = {
   keepaliveIntervalMs: 7_200_000,
   keepaliveTimeoutMs: 20_000,
   maxConnections: Math.min(50_000, Math.floor(memoryLimitBytes() / 2 / TLS_CONNECTION_BYTES)),
-  maxHeldBytes: Math.min(1024 * MIB, memoryLimitBytes() / 4),
+  maxHeldBytes: memoryPlan(memoryLimitBytes()).clientBuffers,
 };
 
 /**

@@ -129,21 +129,10 @@ export interface MemberOptions extends MemberFlagOptions, TestOptions {
   readonly backup?: BackupOptions | undefined;
   /** Default: simple tokens with a five-minute TTL, and no client certificate authentication. */
   readonly auth?: AuthOptions | undefined;
-  /** The memory of the host or container. Default: unlimited. See `scaleToMemory`. */
+  /** The memory of the host or container. Default: unlimited. See `memoryPlan`. */
   readonly memoryBytes?: number | undefined;
   /** The feature gate LeaseCheckpoint. */
   readonly leaseCheckpoint: boolean;
-}
-
-/** The amount of memory below which queue limits are scaled down. */
-const AMPLE_MEMORY_BYTES = 4 * 1024 ** 3;
-
-/** Scales a queue's limit down proportionally if the member has less than 4 GiB of memory. */
-export function scaleToMemory(
-  { memoryBytes = AMPLE_MEMORY_BYTES }: Pick<MemberOptions, "memoryBytes">,
-  limitBytes: number,
-): number {
-  return limitBytes * Math.min(1, memoryBytes / AMPLE_MEMORY_BYTES);
 }
 
 /** The allowance as a fraction of the quota, and its bounds. */

@@ -85,8 +85,8 @@ export interface StateOptions extends StateSettings {
   readonly keysPerStep?: number | undefined;
   /** Makes startup slower in exchange for lower peak memory. See the `KeyIndex` constructor. */
   readonly savesMemory?: boolean;
-  /** Limits the memory of a compaction. Default: `ROUND_RUNS`. */
-  readonly compactionRoundRuns?: number;
+  /** Limits the memory of a compaction. Default: as with unlimited memory. */
+  readonly compactionRoundBytes?: number;
 }
 
 export interface ConfChangeOutcome {
@@ -127,7 +127,7 @@ export class State {
       this.mvcc,
       this.hashes,
       options.compactionBatchLimit,
-      options.compactionRoundRuns,
+      options.compactionRoundBytes,
     );
     this.members = new Members(records, options);
     this.alarms = new Alarms(records);

@@ -21,7 +21,7 @@ export interface BackendOptions {
   readonly batchLimit: number;
   /**
    * Once the uncommitted batch reaches this size, the backend reports overload, which slows writes
-   * down. Default: `OVERLOAD_BYTES`.
+   * down. Default: as with unlimited memory.
    */
   readonly overloadBytes?: number | undefined;
   /** Makes each commit refill the file's reserve (see `MIN_RESERVE_BYTES`). Default: false. */

@@ -11,6 +11,7 @@ import { dirname } from "node:path/posix";
 import { assert } from "../base/assert.ts";
 import { CorruptionError } from "../base/corruption-error.ts";
 import type { Steps } from "../base/job.ts";
+import { memoryPlan } from "../base/memory-plan.ts";
 import type { Clock, Timer } from "../io/io.ts";
 import { BackendMetrics, type BackendOptions } from "./backend-options.ts";
 import { Batch } from "./batch.ts";
@@ -51,6 +52,7 @@ export class CommitQueue {
   readonly chunks: ChunkAllocator = new ChunkAllocator();
   readonly defragmentation: Defragmentation;
   readonly #options: BackendOptions;
+  readonly #overloadBytes: number;
   readonly #clock: Clock;
   #store: Store;
   /** The batch being committed, if any, followed by the open batch. */
@@ -99,6 +101,7 @@ export class CommitQueue {
 
   constructor(options: BackendOptions, store: Store) {
     this.#options = options;
+    this.#overloadBytes = options.overloadBytes ?? memoryPlan().openBatch;
     this.#clock = options.clock;
     this.#store = store;
     this.#load(store);
@@ -184,11 +187,11 @@ export class CommitQueue {
   }
 
   get isOverloaded(): boolean {
-    return this.#openBatch.isOverloaded(this.#options.batchLimit, this.#options.overloadBytes);
+    return this.#openBatch.isOverloaded(this.#options.batchLimit, this.#overloadBytes);
   }
 
   get isNearlyOverloaded(): boolean {
-    return this.#isCommitting && this.#openBatch.isNearlyOverloaded(this.#options.overloadBytes);
+    return this.#isCommitting && this.#openBatch.isNearlyOverloaded(this.#overloadBytes);
   }
 
   /** Calls `task` once the open batch is no longer too large. See `Backend.afterOverload`. */

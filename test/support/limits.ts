@@ -9,9 +9,9 @@ import { bufferPool } from "../../src/base/buffer-pool.ts";
 import { SimRandom } from "../simulation/sim-random.ts";
 
 /**
- * Values by limit. A key is the limit's ID, such as "src/storage/batch.ts:OVERLOAD_BYTES", or an
- * unambiguous end of it: "batch.ts:OVERLOAD_BYTES" or "OVERLOAD_BYTES". `undefined` stands for the
- * real value.
+ * Values by limit. A key is the limit's ID, such as "src/storage/batch.ts:MAX_BATCH_BYTES", or an
+ * unambiguous end of it: "batch.ts:MAX_BATCH_BYTES" or "MAX_BATCH_BYTES". `undefined` stands for
+ * the real value.
  */
 export type LimitValues = Readonly<Record<string, number | undefined>>;
 

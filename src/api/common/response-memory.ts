@@ -6,8 +6,6 @@
 // until a response completes. The oldest response always proceeds, so there is no deadlock.
 // io/shared-budget.ts explains how this limit relates to the other memory limits.
 
-export const MAX_RESPONSE_MEMORY_BYTES: number = 256 * 1024 * 1024;
-
 /** A job that buffers a response. */
 export interface MemoryHolder {
   readonly heldBytes: number;
@@ -20,7 +18,7 @@ export class ResponseMemoryLimiter {
   #usedBytes = 0;
   #waiting: (() => void)[] = [];
 
-  constructor(maxBytes: number = MAX_RESPONSE_MEMORY_BYTES) {
+  constructor(maxBytes: number) {
     this.#maxBytes = maxBytes;
   }
 

@@ -3,18 +3,14 @@
 // applies the response memory limit.
 
 import { GeneratorJob, type Job, type Steps } from "../../base/job.ts";
+import { memoryPlan } from "../../base/memory-plan.ts";
 import { attempt, Condition, race, type Task, type TaskScope, waitFor } from "../../io/task.ts";
-import { scaleToMemory } from "../../server/options.ts";
 import type { BulkOptions } from "../../storage/bulk.ts";
 import { Errors } from "../../wire/errors.ts";
 import type { Caller } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
 import type { ServiceContext } from "./context.ts";
-import {
-  MAX_RESPONSE_MEMORY_BYTES,
-  type MemoryHolder,
-  ResponseMemoryLimiter,
-} from "./response-memory.ts";
+import { type MemoryHolder, ResponseMemoryLimiter } from "./response-memory.ts";
 import { failWith } from "./send.ts";
 
 /** A call that awaits a job's result and can be ended with an error. */
@@ -142,7 +138,7 @@ const limiters = new WeakMap<ServiceContext, ResponseMemoryLimiter>();
 function limiterFor(member: ServiceContext): ResponseMemoryLimiter {
   let limiter = limiters.get(member);
   if (limiter === undefined) {
-    limiter = new ResponseMemoryLimiter(scaleToMemory(member.options, MAX_RESPONSE_MEMORY_BYTES));
+    limiter = new ResponseMemoryLimiter(memoryPlan(member.options.memoryBytes).sorts);
     limiters.set(member, limiter);
   }
   return limiter;

@@ -6,7 +6,7 @@
 
 import { copyOf } from "../../base/copy-bytes.ts";
 import { GeneratorJob, Job } from "../../base/job.ts";
-import { scaleToMemory } from "../../server/options.ts";
+import { memoryPlan } from "../../base/memory-plan.ts";
 import type { Waiter } from "../../server/replication/proposals.ts";
 import { putCostForLengths, txnCostBytes } from "../../state/accounting/quota.ts";
 import type { ApplyOutcome } from "../../state/outcome.ts";
@@ -54,17 +54,16 @@ export function handleTxn(
 }
 
 /**
- * Limits the total size of the requests that are being checked in time slices. A further request is
- * checked in one step, which applies backpressure because the member reads no input meanwhile.
+ * The total size of the requests that are being checked in time slices. Above its limit, a request
+ * is checked in one step, which applies backpressure because the member reads no input meanwhile.
  */
-const MAX_SLICED_REQUEST_BYTES = 8 << 20;
 const slicedRequests = new WeakMap<KvBackend, { sizeBytes: number }>();
 
 function checkInSlices(member: KvBackend, call: UnaryCall, request: Uint8Array): void {
   const job = new GeneratorJob(TxnCheck.run(request, 0, request.length, member.options.maxTxnOps));
   const sliced = slicedRequests.get(member) ?? { sizeBytes: 0 };
   slicedRequests.set(member, sliced);
-  if (sliced.sizeBytes >= scaleToMemory(member.options, MAX_SLICED_REQUEST_BYTES)) {
+  if (sliced.sizeBytes >= memoryPlan(member.options.memoryBytes).slicedRequests) {
     Job.runSync(job);
     submit(member, call, job.result);
     return;

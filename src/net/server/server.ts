@@ -14,6 +14,7 @@ import type { Socket } from "node:net";
 import type { TLSSocket } from "node:tls";
 import { FairQueue } from "../../base/fair-queue.ts";
 import type { Logger } from "../../base/log.ts";
+import { SOCKET_BUFFER_RATIO } from "../../base/memory-plan.ts";
 import { Counter } from "../../base/metrics.ts";
 import { every } from "../../io/every.ts";
 import type { Clock, Timer } from "../../io/io.ts";
@@ -434,7 +435,8 @@ export class ClientServer {
   #evictSocketBuffers(): void {
     const { budget } = this.#context;
     const sockets = this.#sockets.items();
-    budget.evictionCount += this.#options.socketBuffers?.evict(sockets, budget.limitBytes / 2) ?? 0;
+    const maxBytes = SOCKET_BUFFER_RATIO * budget.limitBytes;
+    budget.evictionCount += this.#options.socketBuffers?.evict(sockets, maxBytes) ?? 0;
   }
 
   #checkTls(endpoints: readonly ListenAddress[]): void {

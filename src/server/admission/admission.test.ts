@@ -3,6 +3,7 @@ import { test } from "node:test";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { silentLogger } from "../../base/log.ts";
+import { memoryPlan } from "../../base/memory-plan.ts";
 import { TaskScope } from "../../io/task.ts";
 import { Errors } from "../../wire/errors.ts";
 import { encodePutRequest } from "../../wire/generated/messages/rpc-kv.ts";
@@ -10,7 +11,7 @@ import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { Proposals, type Waiter } from "../replication/proposals.ts";
 import { ServerMetrics } from "../server-metrics.ts";
-import { Admission, MAX_UNCOMMITTED_BYTES } from "./admission.ts";
+import { Admission } from "./admission.ts";
 import { diskFull, type Shortage } from "./space-budget.ts";
 import { WriteQueue } from "./write-queue.ts";
 
@@ -124,7 +125,7 @@ test("writes that wait for a leader or for space count as uncommitted until they
     const fixture = new Fixture();
     if (waitsFor === "leader") fixture.raft.lead = 0n;
     else fixture.exceedHistoryBudget(2);
-    fixture.raft.uncommittedBytes = MAX_UNCOMMITTED_BYTES - 1000;
+    fixture.raft.uncommittedBytes = memoryPlan().uncommitted - 1000;
     const put = () => fixture.write(Put, "v".repeat(600));
     assert.deepEqual([put(), put()], [undefined, TOO_MANY], waitsFor);
     fixture.pass(10_000);

@@ -19,6 +19,7 @@
 // A put that does fit into free pages leaves the reserve alone, so on a full disk, puts continue
 // for as long as compactions free pages for them. Shrinking turns free pages back into reserve.
 
+import { memoryPlan } from "../../base/memory-plan.ts";
 import { GUARANTEED_QUOTA_RATIO } from "../../state/accounting/quota.ts";
 import { DEFAULT_PAGE_SIZE } from "../../storage/bolt/page.ts";
 import { MIN_RESERVE_BYTES } from "../../storage/store.ts";
@@ -54,8 +55,6 @@ const COMFORTABLE_DISK_RATIO = 0.4;
 const LOW_DISK_SEGMENTS = 5;
 /** The fraction of a segment that puts must leave in the WAL, for about 10,000 deletes. */
 const LOG_RESERVE_RATIO = 1 / 64;
-/** The fraction of the memory limit that the pages of a compaction's commit may take. */
-const COMMIT_MEMORY_RATIO = 1 / 8;
 
 export interface DiskMeasurements {
   /** The free space that the file system reports for the database. */
@@ -230,7 +229,10 @@ export function maxDeletionsPerCommit(measured: {
   /** The average size of a record of history. */
   readonly recordBytes: number;
 }): number {
-  const maxBytes = Math.min(measured.commitBytes, COMMIT_MEMORY_RATIO * measured.memoryLimitBytes);
+  const maxBytes = Math.min(
+    measured.commitBytes,
+    memoryPlan(measured.memoryLimitBytes).compactionPages,
+  );
   const leafBytes = DEFAULT_PAGE_SIZE + LARGE_LEAF_RECORDS * measured.recordBytes;
   // A deletion rewrites its leaf, and a neighbor if the two are merged.
   return Math.max(1, Math.floor(maxBytes / (2 * leafBytes)));

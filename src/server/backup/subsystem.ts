@@ -1,12 +1,13 @@
 // Builds the backup services that a member's options ask for.
 
 import { dirname } from "node:path/posix";
+import { memoryPlan } from "../../base/memory-plan.ts";
 import type { Disk, Random } from "../../io/io.ts";
 import { Condition } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { State } from "../../state/state.ts";
 import type { PeerStatus } from "../cluster/peer-status.ts";
-import { type MemberOptions, scaleToMemory } from "../options.ts";
+import type { MemberOptions } from "../options.ts";
 import { Archiver, type ArchiverDeps } from "./archiver.ts";
 import { ownerName } from "./backup-files.ts";
 import { BackupSource, type BackupSourceDeps } from "./backup-source.ts";
@@ -22,13 +23,6 @@ import { Backups, type BackupsDeps } from "./backups.ts";
 import { DiskReserve } from "./disk-reserve.ts";
 import { PlaintextGuard } from "./encryption.ts";
 import { MemberTimeline } from "./timeline.ts";
-
-/**
- * Continuous backup uploads committed Raft entries in files called segments. This is the maximum
- * total size of the segments that are waiting for upload. The limit is scaled down on members with
- * little memory.
- */
-const MAX_ARCHIVE_QUEUE_BYTES = 64 << 20;
 
 /** What backups need from the process that runs the member. */
 export interface BackupHost {
@@ -84,7 +78,7 @@ export function createBackup(deps: BackupSubsystemDeps, host: BackupHost): Backu
     timeline: new MemberTimeline(common),
     plaintext: new PlaintextGuard(common),
   };
-  const maxQueueBytes = scaleToMemory(deps.options, MAX_ARCHIVE_QUEUE_BYTES);
+  const maxQueueBytes = memoryPlan(deps.options.memoryBytes).archiveQueue;
   const archiver = options.isContinuous
     ? new Archiver({ ...shared, store: store(), maxQueueBytes })
     : undefined;

@@ -40,7 +40,7 @@ import { servePeerMethods } from "../member/peer-methods.ts";
 import { PeerRequests } from "../member/peer-requests.ts";
 import { Reactions, type ResponseOutput } from "../member/reactions.ts";
 import { MemberStatus } from "../member/status.ts";
-import { GRPC_OVERHEAD_BYTES, type MemberOptions, scaleToMemory } from "../options.ts";
+import { GRPC_OVERHEAD_BYTES, type MemberOptions } from "../options.ts";
 import { PauseMeter } from "../pause-meter.ts";
 import { NO_NETWORK } from "../peer-http.ts";
 import { Repair } from "../repair/in-quarantine.ts";
@@ -207,7 +207,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     header,
     term: () => raft.term,
     fragmentBytes: options.maxRequestBytes + GRPC_OVERHEAD_BYTES,
-    memoryScale: scaleToMemory(options, 1),
+    memoryBytes: options.memoryBytes,
     onWork: () => watchScheduler.wake(),
     // The watcher's client is likely to resume at this revision, so delay its compaction.
     onUnsyncedRemoved: (nextRevision) => maintenance.scheduler.needs.recordRead(nextRevision - 1),

@@ -12,6 +12,7 @@ import { CorruptionError } from "../../base/corruption-error.ts";
 import type { Steps } from "../../base/job.ts";
 import { KeyedMap } from "../../base/keyed-map.ts";
 import type { Logger } from "../../base/log.ts";
+import { memoryPlan } from "../../base/memory-plan.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { Clock, Disk } from "../../io/io.ts";
 import { fileSizeBytes } from "../../io/io.ts";
@@ -19,7 +20,6 @@ import { idText } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
 import { Backend } from "../../storage/backend.ts";
 import type { BackendOptions } from "../../storage/backend-options.ts";
-import { OVERLOAD_BYTES } from "../../storage/batch.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { type DataDirOptions, memberPaths } from "../../storage/data-dir.ts";
 import { wasLastAppliedByQuorate } from "../../storage/schema.ts";
@@ -28,7 +28,7 @@ import type { WalContents, WalSnapshot } from "../../storage/wal/read-log.ts";
 import type { WalOptions } from "../../storage/wal/wal.ts";
 import { decodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
 import { EntryType } from "../../wire/generated/messages/raft.ts";
-import { MAX_STARTUP_READ_BYTES, type MemberOptions, scaleToMemory } from "../options.ts";
+import { MAX_STARTUP_READ_BYTES, type MemberOptions } from "../options.ts";
 import { skippingBadBlocks } from "../repair/inspect/damaged-reads.ts";
 import { inspect, readCommits } from "../repair/inspect/inspection.ts";
 import { findLoss } from "../repair/plan.ts";
@@ -223,7 +223,7 @@ export function openBackendSteps(deps: {
     batchIntervalMs: options.backendBatchIntervalMs,
     smallBatchIntervalMs: options.backendSmallBatchIntervalMs,
     batchLimit: options.backendBatchLimit,
-    overloadBytes: scaleToMemory(options, OVERLOAD_BYTES),
+    overloadBytes: memoryPlan(options.memoryBytes).openBatch,
     keepsReserve: options.autoMaintenance === "on",
     backgroundScanMinBytes: MAX_STARTUP_READ_BYTES,
     // If a threshold for defragmenting at startup is set, wait for the whole scan, because the

@@ -6,6 +6,7 @@
 // timeout per attempt, so a leader whose disk hangs would otherwise keep it from trying the next
 // leader until its clients' leases had expired.
 
+import { memoryPlan } from "../../base/memory-plan.ts";
 import type { Clock, PeerResponse } from "../../io/io.ts";
 import { encodeLeaseKeys } from "../../state/lease/lease-keys.ts";
 import type { State } from "../../state/state.ts";
@@ -18,7 +19,7 @@ import {
 } from "../../wire/generated/messages/rpc-lease.ts";
 import { ProtoError } from "../../wire/protobuf/reader.ts";
 import { writeUint32 } from "../../wire/protobuf/writer.ts";
-import { type MemberOptions, scaleToMemory } from "../options.ts";
+import type { MemberOptions } from "../options.ts";
 import { textResponse } from "../peer-http.ts";
 import type { AppliedWait } from "../replication/applied-wait.ts";
 import type { ReadBarrier, ReadWaiter } from "../replication/reads.ts";
@@ -33,12 +34,6 @@ const MAX_REQUEST_BYTES = 64 * 1024;
  * can take a long time, and must not hold up the renewals of other clients.
  */
 const RENEWAL_WAIT_MS = 250;
-
-/**
- * Limits the keys in a response, which is built in memory. Only a follower that runs etcd asks for
- * them.
- */
-const MAX_LISTED_KEY_BYTES = 256 * 1024 * 1024;
 
 const TOO_MANY_KEYS = "the lease has too many keys to forward: ask a member that runs Quorate";
 const NOT_FOUND = "lease not found";
@@ -207,7 +202,7 @@ function timeToLive(
   }
   const keys = encodeLeaseKeys(state.mvcc, lease, {
     headBytes: MAX_WRAPPER_BYTES + head.length,
-    maxBytes: scaleToMemory(deps.options, MAX_LISTED_KEY_BYTES),
+    maxBytes: memoryPlan(deps.options.memoryBytes).listedLeaseKeys,
   });
   clock.jobs.clients.runSteps(keys, { operation: "lease keys for a peer", peer: null }, (bytes) => {
     if (bytes === undefined) respond(textResponse(500, TOO_MANY_KEYS));

@@ -18,6 +18,7 @@
 import { assert } from "../../base/assert.ts";
 import { formatDurationMs } from "../../base/duration-text.ts";
 import type { Logger } from "../../base/log.ts";
+import { memoryPlan } from "../../base/memory-plan.ts";
 import { Counter, exponentialBounds, Gauge, Histogram } from "../../base/metrics.ts";
 import type { Clock } from "../../io/io.ts";
 import type { Pace, Pacer } from "../../io/pacer.ts";
@@ -40,7 +41,7 @@ import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import type { RpcError } from "../../wire/status.ts";
 import type { MemoryAdmission } from "../admission/memory-admission.ts";
 import type { SpaceBudget } from "../admission/space-budget.ts";
-import { type MemberOptions, scaleToMemory } from "../options.ts";
+import type { MemberOptions } from "../options.ts";
 
 /**
  * The debt that deleting one byte pays off. It is below 1, so that the database shrinks instead of
@@ -60,11 +61,10 @@ const BLOCKED_RETRY_MS = 10;
 /** How long a streamed response of compacted history may block a compaction in any case. */
 export const READER_GRACE_MS = 2000;
 /**
- * The bounds of the bytes that one commit deletes. A commit holds the affected pages in memory, and
- * the WAL's writes queue behind it, so it should be small.
+ * The least that one commit deletes. The memory plan has the maximum. A commit holds the affected
+ * pages in memory, and the WAL's writes queue behind it, so it should be small.
  */
 const MIN_COMMIT_BYTES = 4 << 20;
-const MAX_COMMIT_BYTES = 64 << 20;
 /**
  * Within those bounds, a commit deletes this multiple of what clients wrote during the previous
  * one. With a fixed size, the duration of a commit would limit the rate of the compaction.
@@ -366,7 +366,7 @@ export class Compactor {
     }
     yield* waitFor((resume) => backend.commit(resume));
     const neededBytes = COMMIT_WRITE_MULTIPLE * (backend.writtenBytes - this.#writtenAtCommitBytes);
-    const maxBytes = scaleToMemory(options, MAX_COMMIT_BYTES);
+    const maxBytes = memoryPlan(options.memoryBytes).compactionCommit;
     this.#commitAtBytes =
       deletedBytes + Math.max(MIN_COMMIT_BYTES, Math.min(maxBytes, neededBytes));
     this.#writtenAtCommitBytes = backend.writtenBytes;

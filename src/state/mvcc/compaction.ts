@@ -32,6 +32,7 @@
 
 import { assert } from "../../base/assert.ts";
 import { GeneratorJob } from "../../base/job.ts";
+import { memoryPlan } from "../../base/memory-plan.ts";
 import { Bucket, MetaKey, readRevision, revisionBytes } from "../../storage/schema.ts";
 import { Errors } from "../../wire/errors.ts";
 import type { RpcError } from "../../wire/status.ts";
@@ -53,12 +54,12 @@ const STEP_DIVISOR = 4;
 /** Following this many links in a key's history costs about as much as processing one key. */
 const NODES_PER_KEY = 16;
 /**
- * A round is full when it has this many times the records of a full run (see `DueKey`). A run has
- * up to the square of `Mvcc.keysPerStep` records, so by default a round has 2 million, which take
- * 48 MB. Tests that use short steps thereby get short runs and rounds too. A member with little
- * memory uses fewer runs, and so rewrites more pages.
+ * The memory of a full run (see `DueKey`), which has up to the square of `Mvcc.keysPerStep`
+ * records. A round has as many runs as fit into its share of the memory. With fewer, it rewrites
+ * more pages.
+ * @fixed Tests that use short steps thereby get short runs and rounds.
  */
-export const ROUND_RUNS = 8;
+const RUN_BYTES = 6 << 20;
 /** The limits up to which a compaction always computes its hash, because that is cheap. */
 const ALWAYS_HASHED_LIVE_BYTES = 1 << 20;
 const ALWAYS_HASHED_REVISIONS = 10_000;
@@ -169,8 +170,13 @@ export class Compaction {
   /** The total size of `#obsolete`. */
   #obsoleteBytes = 0;
 
-  constructor(mvcc: Mvcc, hashes: HashStorage, batchLimit: number, roundRuns: number = ROUND_RUNS) {
-    this.#roundRuns = roundRuns;
+  constructor(
+    mvcc: Mvcc,
+    hashes: HashStorage,
+    batchLimit: number,
+    roundBytes: number = memoryPlan().compactionRound,
+  ) {
+    this.#roundRuns = Math.ceil(roundBytes / RUN_BYTES);
     this.#mvcc = mvcc;
     this.#hashes = hashes;
     this.#batchLimit = batchLimit;

@@ -41,8 +41,8 @@ interface WatchableStoreDeps {
   readonly term: () => number;
   /** Larger responses are split for watchers that allow it. */
   readonly fragmentBytes: number;
-  /** See `defaultWatchLimits`. */
-  readonly memoryScale?: number;
+  /** The member's memory limit. Default: unlimited. */
+  readonly memoryBytes?: number | undefined;
   /** Called when there is work for `continueDelivery` or `continueCatchUp`. */
   readonly onWork: () => void;
   /**
@@ -72,7 +72,7 @@ export class WatchableStore {
   constructor(deps: WatchableStoreDeps) {
     this.#deps = deps;
     this.#mvcc = deps.mvcc;
-    this.limits = defaultWatchLimits(deps.fragmentBytes, deps.memoryScale);
+    this.limits = defaultWatchLimits(deps.fragmentBytes, deps.memoryBytes);
     this.#sender = new EventSender({ ...deps, limits: this.limits });
     this.#synced = new SyncedWatchers({
       mvcc: deps.mvcc,

@@ -2,6 +2,7 @@
 // catching up (unsynced) or waiting for a future revision. All synced watchers share one position.
 
 import { KeyedMap } from "../../base/keyed-map.ts";
+import { memoryPlan } from "../../base/memory-plan.ts";
 import type { StreamCall } from "../../wire/rpc.ts";
 import type { WatcherGroup } from "./watcher-index.ts";
 
@@ -260,7 +261,6 @@ const MIB = 1024 * KIB;
 
 /** Enough for one batched delivery to 100 watchers on the same stream. */
 const MAX_STREAM_BYTES = MIB;
-const TOTAL_BYTES = 256 * MIB;
 const MIN_STREAM_BYTES = 16 * KIB;
 const STEP_BUDGET = 2500;
 /**
@@ -269,7 +269,6 @@ const STEP_BUDGET = 2500;
  */
 const WRITTEN_BYTES_PER_STEP = 128 * KIB;
 const MAX_QUEUED_EVENTS = 50_000;
-const MAX_QUEUED_BYTES = 64 * MIB;
 /** Both are about 100 ms of writes at the highest rate with values of 10 KB. */
 const BEHIND_BYTES = 2 * MIB;
 const BEHIND_REVISIONS = 200;
@@ -285,17 +284,18 @@ const LARGE_REVISION_BYTES = 3 * MIB + 256 * KIB;
 /** The deletion of about 100,000 usual keys. */
 const RETAINED_EVENT_BYTES = 8 * MIB;
 
-/** `memoryScale` is the fraction of the usual queue sizes that the member can afford. */
-export function defaultWatchLimits(fragmentBytes: number, memoryScale = 1): WatchLimits {
+/** `memoryBytes` is the member's memory limit. Default: unlimited. */
+export function defaultWatchLimits(fragmentBytes: number, memoryBytes?: number): WatchLimits {
+  const { watchStreams, watchQueue } = memoryPlan(memoryBytes);
   return {
     maxStreamBytes: MAX_STREAM_BYTES,
-    totalBytes: memoryScale * TOTAL_BYTES,
+    totalBytes: watchStreams,
     minStreamBytes: MIN_STREAM_BYTES,
     stepBudget: STEP_BUDGET,
     writtenBytesPerStep: WRITTEN_BYTES_PER_STEP,
     maxQueuedEvents: MAX_QUEUED_EVENTS,
     // Writes must be slowed down before the queue overflows.
-    maxQueuedBytes: Math.max(memoryScale * MAX_QUEUED_BYTES, 4 * BEHIND_BYTES),
+    maxQueuedBytes: Math.max(watchQueue, 4 * BEHIND_BYTES),
     behindBytes: BEHIND_BYTES,
     behindRevisions: BEHIND_REVISIONS,
     responseBytes: RESPONSE_BYTES,

@@ -43,7 +43,7 @@ const REAL_LIMITS: LimitValues = {
   "call-engine.ts:MAX_ATTEMPTS": undefined,
   MAX_APPLY_BACKLOG: undefined,
   MAX_PRIORITY_BACKLOG: undefined,
-  "admission.ts:MAX_UNCOMMITTED_BYTES": undefined,
+  "memory-plan.ts:MAX_UNCOMMITTED_BYTES": undefined,
   MAX_WAITING_WRITES: undefined,
   MAX_HELD_PROPOSALS: undefined,
   MAX_POSTPONED_BYTES: undefined,

@@ -196,7 +196,7 @@ const REAL_IN_DIAGNOSIS_RUNS: LimitValues = {
   MAX_INFLIGHT_BYTES: undefined,
   // A member that keeps waiting to apply writes its WAL too rarely to measure its disk.
   "apply-queue.ts:MAX_QUEUED_ENTRIES": undefined,
-  "apply-queue.ts:MAX_QUEUED_BYTES": undefined,
+  MAX_APPLY_QUEUE_BYTES: undefined,
   MAX_UNAPPLIED_BYTES: undefined,
 };
 /**
