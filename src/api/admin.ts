@@ -46,7 +46,7 @@ import type { Method, UnaryCall } from "../wire/rpc.ts";
 import { Code, RpcError } from "../wire/status.ts";
 import type { ServiceContext } from "./common/context.ts";
 import { afterReadBarrier, unaryRpc } from "./common/send.ts";
-import { inGivenOrder, itemEncoder, sendList, whenPinnable } from "./kv/list-sender.ts";
+import { inGivenOrder, itemEncoder, sendList } from "./kv/list-sender.ts";
 
 /**
  * What the Admin service needs from the member. The service's throttle RPCs are implemented in
@@ -108,27 +108,27 @@ function usageMethod(member: AdminDeps): [string, Method] {
   /** The rows of all responses that are being sent. */
   let totalHeldBytes = 0;
   return unaryRpc(method, (call, { prefix, depth }) => {
-    const respond = (scan: TopKeysScan): void => {
+    const open = (scan: TopKeysScan) => {
       const usage =
         totalHeldBytes > maxHeldBytes
           ? Errors.RequestTooManyRequests
           : usageParts(member, latin1(prefix), depth, scan);
       if (usage instanceof RpcError) {
         call.fail(usage);
-        return;
+        return undefined;
       }
       const { parts, heldBytes } = usage;
       totalHeldBytes += heldBytes;
-      sendList(member, call, {
+      return {
         method,
         head: new Uint8Array(0),
         heldBytes,
         select: inGivenOrder(parts),
         encoder: usageEncoder,
         onClosed: () => (totalHeldBytes -= heldBytes),
-      });
+      };
     };
-    member.usage.scanTopKeys((scan) => whenPinnable(member, call, () => respond(scan)));
+    member.usage.scanTopKeys((scan) => sendList(member, call, () => open(scan)));
   });
 }
 

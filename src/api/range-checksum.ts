@@ -142,11 +142,11 @@ function* rangeChecksum(
     forEachListedRecord(list, (main, sub, keyStart, keyEnd, checksum) => {
       if (visible.has(list.keys, keyStart, keyEnd, main, sub)) sum = addChecksum(sum, checksum);
     });
-  mvcc.pins.add(bounds.revision);
+  const pin = mvcc.pins.acquire(bounds.revision);
   try {
     const { hasChecksums } = yield* backend.runBulk(listRangeJob, bounds, { ...pacing, reply });
     return hasChecksums ? sum : undefined;
   } finally {
-    mvcc.pins.remove(bounds.revision);
+    pin.release();
   }
 }

@@ -103,7 +103,7 @@ test("reads in the log are skipped without a local waiter, but a txn is still va
   const everything = { key: bytes(""), rangeEnd: bytes("\0") };
   for (const s of [awaited, other]) {
     s.put("a", "1");
-    assert.equal(s.put("a", "2", { prevKv: true }).previous?.count ?? 0, s === awaited ? 1 : 0);
+    assert.equal(s.put("a", "2", { prevKv: true }).previous !== null, s === awaited);
     const read = s.apply(RequestField.Range, encodeRangeRequest(everything));
     assert.equal(read.range?.kvs.count ?? 0, s === awaited ? 1 : 0);
     const txn = s.txn({ success: [{ requestRange: everything }] });

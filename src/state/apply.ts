@@ -41,6 +41,7 @@ import {
   viewPut,
   viewRange,
 } from "../wire/kv-requests.ts";
+import { KVS_TAG } from "../wire/kv-responses.ts";
 import { decodeLegacyRequest } from "../wire/legacy-request.ts";
 import { INVALID_UTF8_MESSAGE, MALFORMED_MESSAGE, ProtoError } from "../wire/protobuf/reader.ts";
 import { RpcError } from "../wire/status.ts";
@@ -55,7 +56,6 @@ import { AUTH_CHANGES, type AuthChangeKind, requiresAdmin } from "./auth/request
 import { deleteLeaseKeys, type Lease } from "./lease/leases.ts";
 import { applyLegacyMetadata } from "./legacy-metadata.ts";
 import { compareMajorMinor, idText, isVersion } from "./members.ts";
-import { KeyValueList } from "./mvcc/key-value-list.ts";
 import { ApplyOutcome } from "./outcome.ts";
 import { DeferredRead } from "./range/deferred-read.ts";
 import { RangeResult, range } from "./range/range.ts";
@@ -332,11 +332,14 @@ const put: Handler["handle"] = (state, bytes, start, end, outcome, isAwaited) =>
   viewPut(bytes, start, end, putView);
   outcome.error = checkPut(mvcc, leases.exists, bytes, putView);
   if (outcome.error !== null) return undefined;
-  if (needsUncachedPrevKv(mvcc, bytes, putView, isAwaited))
+  if (needsUncachedPrevKv(mvcc, bytes, putView))
     return retry(put, state, bytes, start, end, outcome, isAwaited);
-  if (putView.prevKv && isAwaited) outcome.previous = new KeyValueList();
+  if (putView.prevKv && isAwaited) {
+    const position = { tag: KVS_TAG, revision: mvcc.currentRevision };
+    outcome.previous = DeferredRead.ofPrevious(mvcc, bytes, putView, position);
+  }
   mvcc.begin();
-  executePut(mvcc, bytes, putView, outcome.previous);
+  executePut(mvcc, bytes, putView);
   mvcc.end();
   return undefined;
 };
@@ -354,7 +357,7 @@ const deleteRange: Handler["handle"] = (state, bytes, start, end, outcome, isAwa
   viewDelete(bytes, start, end, deleteView);
   if (deleteView.prevKv && isAwaited) {
     const position = { tag: PREV_KVS_TAG, revision: mvcc.currentRevision };
-    outcome.deletedValues = DeferredRead.ofPrevious(mvcc, bytes, deleteView, position);
+    outcome.previous = DeferredRead.ofPrevious(mvcc, bytes, deleteView, position);
   }
   mvcc.begin();
   if (deleteView.rangeEndStart === deleteView.rangeEndEnd) {

@@ -5,7 +5,6 @@ import type { Job } from "../base/job.ts";
 import type { AlarmMember } from "../wire/generated/messages/rpc-maintenance.ts";
 import { Code, RpcError } from "../wire/status.ts";
 import type { CompactionJob } from "./mvcc/compaction.ts";
-import type { KeyValueList } from "./mvcc/key-value-list.ts";
 import type { DeferredRead } from "./range/deferred-read.ts";
 import type { RangeResult } from "./range/range.ts";
 import type { TxnResult } from "./txn/txn-result.ts";
@@ -44,11 +43,9 @@ export class ApplyOutcome {
   shouldRaiseNoSpace = false;
 
   // The remaining fields are specific to some request types.
-  /** The previous KeyValue of a put, if `prev_kv` was set. */
-  previous: KeyValueList | null = null;
+  /** The previous KeyValues of a put or a delete, if `prev_kv` was set. */
+  previous: DeferredRead | null = null;
   deleted = 0;
-  /** The previous KeyValues of a delete, if `prev_kv` was set. */
-  deletedValues: DeferredRead | null = null;
   range: RangeResult | null = null;
   txn: TxnResult | null = null;
   leaseId = 0n;

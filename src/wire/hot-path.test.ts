@@ -16,7 +16,6 @@ import {
   decodeRangeRequest,
   encodeDeleteRangeRequest,
   encodePutRequest,
-  encodePutResponse,
   encodeRangeRequest,
   encodeRangeResponse,
 } from "./generated/messages/rpc-kv.ts";
@@ -29,13 +28,7 @@ import {
 } from "./internal-raft-request.ts";
 import { KeyValueView, sizeKeyValueOf, viewKeyValue, writeKeyValueOf } from "./key-value.ts";
 import { DeleteView, PutView, RangeView, viewDelete, viewPut, viewRange } from "./kv-requests.ts";
-import {
-  HeaderTemplate,
-  sizePutResponse,
-  sizeRangeResponse,
-  writePutResponse,
-  writeRangeResponse,
-} from "./kv-responses.ts";
+import { HeaderTemplate, sizeRangeResponse, writeRangeResponse } from "./kv-responses.ts";
 import { ProtoError } from "./protobuf/reader.ts";
 import { Code } from "./status.ts";
 
@@ -360,16 +353,6 @@ test("responses written with a HeaderTemplate agree with the generated encoders"
         const target = new Uint8Array(size + 1);
         writeRangeResponse(target, 1, template, revision, raftTerm, columns, more, count);
         assert.deepEqual(target.slice(1), expected);
-
-        const prev = kvs[0];
-        const putExpected = encodePutResponse({ header, prevKv: prev });
-        const putSize = sizePutResponse(template, revision, raftTerm, prev?.length ?? -1);
-        assert.equal(putSize, putExpected.length);
-        const putTarget = new Uint8Array(putSize);
-        const length = prev?.length ?? 0;
-        const source = prev === undefined ? undefined : embed(prev, 3);
-        writePutResponse(putTarget, 0, template, revision, raftTerm, source, 3, 3 + length);
-        assert.deepEqual(putTarget, putExpected);
       },
     ),
   );

@@ -24,7 +24,6 @@ const MEMBER_ID_TAG = 2 << 3;
 const REVISION_TAG = 3 << 3;
 const RAFT_TERM_TAG = 4 << 3;
 
-const PREV_KV_TAG = (2 << 3) | 2;
 export const KVS_TAG: number = (2 << 3) | 2;
 const MORE_TAG = 3 << 3;
 const COUNT_TAG = 4 << 3;
@@ -86,38 +85,6 @@ export class HeaderTemplate {
     if (term !== 0) size += 1 + sizeNumber(term);
     return size;
   }
-}
-
-/**
- * Returns the size of a PutResponse. `prevLength` is the size of the previous KeyValue, or -1 if
- * the response has none.
- */
-export function sizePutResponse(
-  header: HeaderTemplate,
-  revision: number,
-  term: number,
-  prevLength: number,
-): number {
-  const size = header.size(revision, term);
-  return prevLength < 0 ? size : size + 1 + sizeDelimited(prevLength);
-}
-
-/** Writes a PutResponse; the previous KeyValue, if any, is `prev[prevStart … prevEnd)`. */
-export function writePutResponse(
-  target: Uint8Array,
-  at: number,
-  header: HeaderTemplate,
-  revision: number,
-  term: number,
-  prev: Uint8Array | undefined,
-  prevStart: number,
-  prevEnd: number,
-): number {
-  const offset = header.write(target, at, revision, term);
-  if (prev === undefined) return offset;
-  target[offset] = PREV_KV_TAG;
-  const next = writeUint32(target, offset + 1, prevEnd - prevStart);
-  return copyRange(target, next, prev, prevStart, prevEnd);
 }
 
 /** Encoded KeyValues as parallel arrays. Item i < count is `buffers[i][starts[i] … ends[i])`. */

@@ -130,12 +130,16 @@ export interface ResponseSource {
   next(maxBytes: number): Uint8Array;
   /** After an empty chunk, calls `task` (possibly synchronously) when `next` should be retried. */
   whenReady?(task: () => void): void;
+  /** After the last chunk, makes `next` start over. See `ResponseStream.willRewind`. */
+  rewind?(): void;
   /** Called once, when everything was sent or the client has disconnected. */
   close(): void;
 }
 
 /** Lets a `ResponseSource` abort its response. */
 export interface ResponseStream {
+  /** True while the transport reads the message only to compute the size of its own encoding. */
+  readonly willRewind?: boolean;
   /** Aborts a response that cannot be completed. The client sees a broken stream. */
   abort(): void;
   /**

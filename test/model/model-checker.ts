@@ -26,6 +26,7 @@ import {
   decodeDeleteRangeRequest,
   decodeDeleteRangeResponse,
   decodePutRequest,
+  decodePutResponse,
   decodeRangeRequest,
   decodeRangeResponse,
   encodeDeleteRangeRequest,
@@ -257,17 +258,14 @@ export class ModelChecker {
     while (!cursor.step(1)) assert.equal(pins.count, otherPinCount + 1);
     assert.equal(pins.count, otherPinCount);
     this.#compareRange(sliced, expected);
-    if (!SizedRange.supports(view)) return;
-    this.#compareSized(new SizedRange(this.state.mvcc, bytes, view, () => {}), expected);
+    this.#compareSized(new SizedRange(this.state.mvcc, bytes, view), expected);
   }
 
   #compareSized(
     sized: SizedRange,
-    expected: { kvs: KeyValue[]; more: boolean; count: number; revision: number },
+    expected: { kvs: KeyValue[]; more: boolean; count: number },
   ): void {
-    const { pins } = this.state.mvcc;
-    const otherPinCount = pins.count - 1;
-    while (!sized.measure(1)) assert.equal(pins.count, otherPinCount + 1);
+    while (!sized.measure(1));
     const parts: Uint8Array[] = [];
     while (!sized.areAllKeysSent) {
       parts.push(sized.next(1 + ((parts.length * 37) % 200)).slice());
@@ -275,14 +273,13 @@ export class ModelChecker {
       if (parts.at(-1)!.length === 0) this.#storage.save();
     }
     sized.close();
-    assert.equal(pins.count, otherPinCount);
     const message = Buffer.concat(parts);
     assert.equal(message.length, sized.sizeBytes);
     const { kvs } = decodeRangeResponse(message);
     assert.deepEqual(kvs.map(encodeKeyValue), expected.kvs.map(encodeKeyValue));
     assert.deepEqual(
-      [sized.more, sized.total, sized.headerRevision, sized.keyCount],
-      [expected.more, expected.count, expected.revision, expected.kvs.length],
+      [sized.more, sized.total, sized.keyCount],
+      [expected.more, expected.count, expected.kvs.length],
     );
   }
 
@@ -332,7 +329,9 @@ export class ModelChecker {
     assert.equal(outcome.error, isRejected ? expected : null);
     assert.equal(outcome.revision, this.model.revision);
     const hasPrevious = !isRejected && expected !== undefined && init.prevKv === true;
-    assert.deepEqual(decoded(outcome.previous), hasPrevious ? [expected] : []);
+    const body = outcome.previous === null ? new Uint8Array(0) : readBody(outcome.previous);
+    const { prevKv } = decodePutResponse(body);
+    assert.deepEqual(normalize(prevKv ? [prevKv] : []), normalize(hasPrevious ? [expected] : []));
   }
 
   #delete(init: DeleteRangeRequestInit): void {
@@ -341,8 +340,7 @@ export class ModelChecker {
     const expected = this.model.deleteRange(decodeDeleteRangeRequest(request));
     assert.equal(outcome.deleted, expected.length);
     assert.equal(outcome.revision, this.model.revision);
-    const body =
-      outcome.deletedValues === null ? new Uint8Array(0) : readBody(outcome.deletedValues);
+    const body = outcome.previous === null ? new Uint8Array(0) : readBody(outcome.previous);
     const { prevKvs } = decodeDeleteRangeResponse(body);
     assert.deepEqual(normalize(prevKvs), normalize(init.prevKv === true ? expected : []));
   }
@@ -436,9 +434,9 @@ function normalize<T>(value: T): T {
   ) as T;
 }
 
-function decoded(list: KeyValueList | null): KeyValue[] {
+function decoded(list: KeyValueList): KeyValue[] {
   const kvs: KeyValue[] = [];
-  for (let i = 0; i < (list?.count ?? 0); i++) kvs.push(normalize(decodeKeyValue(list!.at(i))));
+  for (let i = 0; i < list.count; i++) kvs.push(normalize(decodeKeyValue(list.at(i))));
   return kvs;
 }
 

@@ -84,8 +84,7 @@ test("maintenance neither aborts nor awaits a slow reader, and reclaims the olde
   const member = cluster.member(1);
   const { pins, currentRevision } = member.mvcc;
   const revision = currentRevision - 3;
-  pins.add(revision);
-  pins.abortCallbacks.set(() => assert.fail("the reader was aborted"), revision);
+  const pin = pins.acquire(revision, { onRevoked: () => assert.fail("the reader was aborted") });
   compact(cluster);
   const results: (RpcError | null)[] = [];
   member.compactor.awaitDurable((error) => results.push(error));
@@ -95,7 +94,7 @@ test("maintenance neither aborts nor awaits a slow reader, and reclaims the olde
   assert.ok(member.backend.sizeBytes < SMALL_FILE_BYTES);
   cluster.world.runFor(6 * 60_000);
   assert.ok(member.backend.findRecord(revision, 0));
-  pins.remove(revision);
+  pin.release();
   assert.ok(cluster.until(() => member.state.compaction.current === undefined));
   assert.ok(!member.backend.findRecord(revision, 0));
 });
@@ -151,14 +150,8 @@ test("recovering from NOSPACE aborts only the readers that block the compaction"
   });
   member.admission.writeInternal(RequestField.Alarm, alarm, { settle() {}, fail() {} });
   const aborted: number[] = [];
-  for (const revision of [2, currentRevision]) {
-    pins.add(revision);
-    const abort = (): void => {
-      aborted.push(revision);
-      pins.remove(revision);
-    };
-    pins.abortCallbacks.set(abort, revision);
-  }
+  for (const revision of [2, currentRevision])
+    pins.acquire(revision, { onRevoked: () => aborted.push(revision) });
   compact(cluster);
   assert.ok(defragment(cluster, member) < 3000);
   assert.deepEqual(aborted, [2]);
@@ -167,7 +160,7 @@ test("recovering from NOSPACE aborts only the readers that block the compaction"
 
 test("a reader that cannot be aborted does not block a defragmentation forever", () => {
   const cluster = clusterWithHistory(1, {});
-  cluster.member(1).mvcc.pins.add(ALL_REVISIONS);
+  cluster.member(1).mvcc.pins.acquire(ALL_REVISIONS);
   compact(cluster);
   defragment(cluster, cluster.member(1));
 });
@@ -176,7 +169,7 @@ test("a shutdown fails a waiting defragmentation, and later ones", () => {
   const cluster = clusterWithHistory(1, {});
   const { defragmenter, mvcc } = cluster.member(1);
   const results: (RpcError | null)[] = [];
-  mvcc.pins.add(ALL_REVISIONS);
+  mvcc.pins.acquire(ALL_REVISIONS);
   cluster.checks.allow(SafetyRule.NoLeaks, "the test's pin must outlast the shutdown");
   compact(cluster);
   defragmenter.request((error) => results.push(error));

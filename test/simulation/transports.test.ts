@@ -114,7 +114,7 @@ test("aborted and canceled calls", async (suite) => {
       world.runFor(5);
       return isMet();
     });
-  const isStreaming = (): boolean => pins.abortCallbacks.size > 0;
+  const isStreaming = (): boolean => pins.count > 0 && pins.isDrained;
 
   for (const [name, open, faults] of [
     ["gRPC", openGrpc, GRPC_FAULTS],
@@ -140,7 +140,7 @@ test("aborted and canceled calls", async (suite) => {
         const call = start(t, Paths.KV.Range, ALL_KEYS);
         await runUntil(isStreaming);
         if (throws) throwOnce(t, faults.abort);
-        assert.equal(pins.abortReaders(), 1);
+        assert.equal(pins.revoke(), 1);
         await call.expectFailure(Number(throws));
       });
     }

@@ -41,7 +41,7 @@ import {
   sendBytes,
   unaryRpc,
 } from "../common/send.ts";
-import { inGivenOrder, itemEncoder, sendList, whenPinnable } from "../kv/list-sender.ts";
+import { inGivenOrder, itemEncoder, sendList } from "../kv/list-sender.ts";
 
 /** What the Auth service needs from the member. */
 interface AuthBackend extends ServiceContext {
@@ -269,7 +269,5 @@ function sendItems<Item>(
   // All responses have the header in the same field.
   const head = encodeAuthRoleListResponse({ header: member.headers.encode() });
   const heldBytes = items.length * LISTING_BYTES_PER_ITEM;
-  whenPinnable(member, call, () => {
-    sendList(member, call, { method, head, heldBytes, select: order(items), encoder });
-  });
+  sendList(member, call, () => ({ method, head, heldBytes, select: order(items), encoder }));
 }

@@ -37,6 +37,13 @@ export class ResponseHeaders {
     return this.#current.term;
   }
 
+  /** Returns the header as the first field of a response, with its tag and length. */
+  encodeField(revision: number): Uint8Array {
+    const field = new Uint8Array(this.template.size(revision, this.term));
+    this.template.write(field, 0, revision, this.term);
+    return field;
+  }
+
   /** Returns the encoded header with the given revision, by default the current one. */
   encode(revision: number = this.#current.revision): Uint8Array {
     return this.template.encode(revision, this.term);

@@ -8,10 +8,9 @@ import { copyOf } from "../../base/copy-bytes.ts";
 import type { Waiter } from "../../server/replication/proposals.ts";
 import type { ReadWaiter } from "../../server/replication/reads.ts";
 import { putCostForLengths } from "../../state/accounting/quota.ts";
-import { keyRangeOf } from "../../state/mvcc/mvcc.ts";
-import { findQuietThrough } from "../../state/mvcc/quiet-range.ts";
+import { sizeOfFound } from "../../state/mvcc/found-record.ts";
 import type { ApplyOutcome } from "../../state/outcome.ts";
-import { RangeResult, range } from "../../state/range/range.ts";
+import { findKey, isPlainKey, loadKey, RangeResult } from "../../state/range/range.ts";
 import { Errors } from "../../wire/errors.ts";
 import {
   type DeleteRangeResponseInit,
@@ -29,13 +28,11 @@ import {
 import { Paths } from "../../wire/generated/services.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { PutView, RangeView, viewPut, viewRange } from "../../wire/kv-requests.ts";
-import { sizePutResponse, writePutResponse } from "../../wire/kv-responses.ts";
 import { type Method, type UnaryCall, unary } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
-import { runStepsForCall } from "../common/run-for-call.ts";
-import { type Encoder, ProposalWaiter, send } from "../common/send.ts";
+import { type Encoder, fitsInPlace, ProposalWaiter, send } from "../common/send.ts";
 import { failWrite, type KvBackend } from "./backend.ts";
-import { sendBody } from "./body-sender.ts";
+import { sendBody, whenPinnable } from "./body-sender.ts";
 import { RangeResponder, sendRange } from "./range-responder.ts";
 import { rangeStreamMethod } from "./range-stream.ts";
 import { handleTxn } from "./txn-method.ts";
@@ -129,51 +126,30 @@ export class KvService {
     }
     // Keep automatic compaction from removing a past revision that clients still read.
     if (view.revision > 0) member.recordRead(view.revision);
-    if (member.mvcc.isAutoCompacted(view.revision)) this.#readIfQuiet(call, bytes, start, end);
-    else this.#read(call, bytes, start, end, view);
-  }
-
-  /** Reads at a later revision, if the range is the same there. Otherwise the read fails. */
-  #readIfQuiet(call: UnaryCall, bytes: Uint8Array, start: number, end: number): void {
-    const member = this.#member;
-    const request = copyOf(bytes, start, end);
-    const view = new RangeView();
-    viewRange(request, 0, request.length, view);
-    const check = findQuietThrough(member.mvcc, keyRangeOf(request, view), view.revision + 1);
-    runStepsForCall(member, call, Paths.KV.Range, check, (quietThrough) => {
-      view.revision = quietThrough ?? view.revision;
-      this.#read(call, request, 0, request.length, view);
+    if (this.#tryServeKey(call, bytes, view)) return;
+    whenPinnable(member, call, bytes.subarray(start, end), (request) => {
+      viewRange(request, 0, request.length, view);
+      new RangeResponder(member, call).start(request, view);
     });
   }
 
-  #read(call: UnaryCall, bytes: Uint8Array, start: number, end: number, view: RangeView): void {
+  /** The fast path: responds synchronously with one small record, if it is in memory. */
+  #tryServeKey(call: UnaryCall, bytes: Uint8Array, view: RangeView): boolean {
     const member = this.#member;
     const { metrics, clock, mvcc } = member;
+    if (!isPlainKey(view) || mvcc.revisionError(view.revision) !== null) return false;
     const result = this.#result;
     const startMs = clock.monotonicMs();
-    let error: RpcError | null = null;
-    const readKey = (): void => {
-      error = range(mvcc, bytes, view, result);
-    };
-    // A single key is read synchronously, unless that would wait for the disk. In that case, and
-    // for a range of keys, a RangeResponder serves the request.
-    if (view.rangeEndStart !== view.rangeEndEnd || !mvcc.records.tryNonBlocking(readKey)) {
-      if (!mvcc.pins.isDraining) new RangeResponder(member, call).start(bytes, view);
-      else
-        member.reads.postpone(new RangeWaiter(this, call, copyOf(bytes, start, end)), end - start);
-      return;
+    const slot = findKey(mvcc, bytes, view, result);
+    if (slot >= 0) {
+      if (!fitsInPlace(call, sizeOfFound(mvcc, slot))) return false;
+      if (!mvcc.records.tryNonBlocking(() => loadKey(mvcc, slot, result))) return false;
     }
-    if (error !== null) call.fail(error);
-    else
-      member.clients.addResponse(
-        call.clientInfo,
-        result.kvs.count,
-        sendRange(member, call, result),
-      );
-    const seconds =
-      error === null ? metrics.rangeSeconds : metrics.rangeSecondsBySuccess.with("false");
-    seconds.observe((clock.monotonicMs() - startMs) / 1000);
+    member.clients.addResponse(call.clientInfo, result.kvs.count, sendRange(member, call, result));
+    mvcc.metrics.ranges.value++;
+    metrics.rangeSeconds.observe((clock.monotonicMs() - startMs) / 1000);
     result.clear();
+    return true;
   }
 
   readonly #handleDeleteRange = (
@@ -249,25 +225,30 @@ class PutWaiter implements Waiter {
       this.fail(outcome.error);
       return;
     }
+    const member = this.#member;
     const call = this.#call;
-    const { template: header, term } = this.#member.headers;
-    const { previous, revision } = outcome;
-    const bytes = previous === null || previous.count === 0 ? undefined : previous.buffers[0];
-    const start = bytes === undefined ? 0 : previous!.starts[0]!;
-    // Without a previous KeyValue, `end - start` is -1, which tells the encoder to omit the field.
-    const end = bytes === undefined ? -1 : previous!.ends[0]!;
-    const sizeBytes = sizePutResponse(header, revision, term, end - start);
+    const { previous: body, revision } = outcome;
+    if (body !== null) {
+      const head = member.headers.encodeField(revision);
+      const onSent = (sizeBytes: number): void => this.#warnIfSlow(sizeBytes);
+      sendBody(member, call, { method: Paths.KV.Put, head, body, onSent });
+      return;
+    }
+    // The header is the response's only field.
+    const { template: header, term } = member.headers;
+    const sizeBytes = header.size(revision, term);
     const at = call.reserve(sizeBytes);
-    writePutResponse(call.buffer, at, header, revision, term, bytes, start, end);
+    header.write(call.buffer, at, revision, term);
     call.send();
-    if (this.#member.slowRequests.isSlow(this.proposedAtMs)) this.#warn(sizeBytes);
+    this.#warnIfSlow(sizeBytes);
   }
 
   fail(error: RpcError): void {
     failWrite(this.#member, this.#call, error);
   }
 
-  #warn(responseBytes: number): void {
+  #warnIfSlow(responseBytes: number): void {
+    if (!this.#member.slowRequests.isSlow(this.proposedAtMs)) return;
     this.#member.slowRequests.warn(this.#call, {
       method: Paths.KV.Put,
       startedMs: this.proposedAtMs,
@@ -306,7 +287,7 @@ const deleteRangeEncoder: Encoder<DeleteRangeResponseInit> = {
 function sendDeleted(
   member: KvBackend,
   call: UnaryCall,
-  { revision, deleted, deletedValues: body }: ApplyOutcome,
+  { revision, deleted, previous: body }: ApplyOutcome,
 ): void {
   const response = { header: member.headers.encode(revision), deleted };
   if (body === null || deleted === 0) {

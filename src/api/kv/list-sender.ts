@@ -7,10 +7,12 @@
 import { GeneratorJob, type Steps } from "../../base/job.ts";
 import type { ReadBarrier } from "../../server/replication/reads.ts";
 import type { OutputChunk, ResponseBody } from "../../state/range/response-body.ts";
+import { Errors } from "../../wire/errors.ts";
 import type { UnaryCall } from "../../wire/rpc.ts";
+import type { RpcError } from "../../wire/status.ts";
 import type { ServiceContext } from "../common/context.ts";
 import type { Encoder } from "../common/send.ts";
-import { sendBody } from "./body-sender.ts";
+import { sendBody, whenPinnable } from "./body-sender.ts";
 
 /** The fixed cost of encoding one item, and the additional cost of each of its bytes. */
 const ITEM_COST_US = 1;
@@ -33,28 +35,21 @@ interface List<Item> {
   readonly onClosed?: () => void;
 }
 
-/** Calls `ready` as soon as no snapshot installation is waiting for readers. */
-export function whenPinnable(
+/**
+ * `open` returns the list, or undefined if it has responded itself. The revision at which it is
+ * called stays pinned, so the items may be the slots of keys that exist from then on.
+ */
+export function sendList<Item>(
   member: ServiceContext & { readonly reads: ReadBarrier },
   call: UnaryCall,
-  ready: () => void,
+  open: () => List<Item> | undefined,
 ): void {
-  if (!member.mvcc.pins.isDraining) {
-    ready();
-    return;
-  }
-  const retry = (): void => whenPinnable(member, call, ready);
-  member.reads.postpone({ ready: retry, fail: (error) => call.fail(error) }, /* sizeBytes */ 0);
-}
-
-/**
- * Call this from `whenPinnable`. It pins the current revision, so the items may be the slots of
- * keys that exist from now on.
- */
-export function sendList<Item>(member: ServiceContext, call: UnaryCall, list: List<Item>): void {
-  const { method, head } = list;
-  const body = new ListBody(member.mvcc.currentRevision, list);
-  sendBody(member, call, { method, head, body });
+  whenPinnable(member, call, /* request */ new Uint8Array(0), () => {
+    const list = open();
+    if (list === undefined) return;
+    const body = new ListBody(member.mvcc.currentRevision, list);
+    sendBody(member, call, { method: list.method, head: list.head, body });
+  });
 }
 
 /** Returns a `List.encoder` that converts each item to a message for `encoder`. */
@@ -77,6 +72,7 @@ export function* inGivenOrder<Item>(items: readonly Item[]): Steps<readonly Item
 class ListBody<Item> implements ResponseBody {
   readonly oldestRevision: number;
   readonly heldBytes: number;
+  readonly mayHoldMemory = true;
   sizeBytes = 0;
   readonly #encoder: Encoder<Item>;
   readonly #measuring: GeneratorJob<ArrayLike<Item>>;
@@ -124,6 +120,16 @@ class ListBody<Item> implements ResponseBody {
 
   whenReady(task: () => void): void {
     task();
+  }
+
+  rewind(): void {
+    this.#next = 0;
+  }
+
+  /** Without a pin, the slots of deleted keys may have been reused. */
+  *resume(): Steps<RpcError> {
+    yield 0;
+    return Errors.Compacted;
   }
 
   close(): void {

@@ -27,7 +27,7 @@ import { OpField, TxnCursor, TxnPart } from "../../wire/txn-cursor.ts";
 import { runJobForCall } from "../common/run-for-call.ts";
 import { afterReadBarrier } from "../common/send.ts";
 import { failWrite, type KvBackend } from "./backend.ts";
-import { sendBody } from "./body-sender.ts";
+import { sendBody, whenPinnable } from "./body-sender.ts";
 import { ExplicitRevisions } from "./explicit-revisions.ts";
 import { TxnCheck } from "./txn-check.ts";
 import { checkPutView, checkRangeView } from "./validate.ts";
@@ -274,19 +274,16 @@ function readTxn(
   bytes: Uint8Array,
   oldestRevision: number,
 ): void {
-  if (member.mvcc.pins.isDraining) {
-    const ready = (): void => readTxn(member, call, bytes, oldestRevision);
-    member.reads.postpone({ ready, fail: (reason) => call.fail(reason) }, bytes.length);
-    return;
-  }
-  const rejection = member.authorizeRead(call, RequestField.Txn, bytes, 0, bytes.length);
-  if (rejection !== null) {
-    call.fail(rejection);
-    return;
-  }
-  // As for Range, keep automatic compaction from removing the revisions that are being read.
-  if (oldestRevision > 0) member.recordRead(oldestRevision);
-  read(member, call, bytes);
+  whenPinnable(member, call, bytes, (request) => {
+    const rejection = member.authorizeRead(call, RequestField.Txn, request, 0, request.length);
+    if (rejection !== null) {
+      call.fail(rejection);
+      return;
+    }
+    // As for Range, keep automatic compaction from removing the revisions that are being read.
+    if (oldestRevision > 0) member.recordRead(oldestRevision);
+    read(member, call, request);
+  });
 }
 
 function read(member: KvBackend, call: UnaryCall, bytes: Uint8Array): void {
@@ -316,8 +313,8 @@ function read(member: KvBackend, call: UnaryCall, bytes: Uint8Array): void {
   }
   // The transaction continues in later event-loop iterations, and its remaining ranges may read any
   // revision that has not been compacted yet. Keep compaction from removing those revisions.
-  mvcc.pins.add(job.oldestRevision);
-  const pinnedJob = { step: () => job.step(), close: () => mvcc.pins.remove(job.oldestRevision) };
+  const pin = mvcc.pins.acquire(job.oldestRevision);
+  const pinnedJob = { step: () => job.step(), close: () => pin.release() };
   runJobForCall(member, call, METHOD, pinnedJob, respond);
 }
 
@@ -339,7 +336,6 @@ function sendTxn(
     onSent(headBytes + body.sizeBytes);
     return;
   }
-  const head = new Uint8Array(headBytes);
-  header.write(head, 0, result.revision, term);
+  const head = member.headers.encodeField(result.revision);
   sendBody(member, call, { method: METHOD, head, body, onSent });
 }

@@ -133,7 +133,7 @@ test("a stalled response to a write is aborted, in a way that prevents a retry",
     encodeTxnRequest({ success: [put, { requestRange: all }] }),
   );
   const { pins } = server.member.mvcc;
-  assert.equal(pins.abortReaders(), 1);
+  assert.equal(pins.revoke(), 1);
   assert.deepEqual([call.abortedAfterWrite, call.error, pins.count], [true, undefined, 0]);
 });
 

@@ -33,7 +33,7 @@ import { type Method, type UnaryCall, unary } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { runStepsForCall } from "../common/run-for-call.ts";
 import { afterReadBarrier, type Encoder, ProposalWaiter, send, unaryRpc } from "../common/send.ts";
-import { sendList, whenPinnable } from "../kv/list-sender.ts";
+import { sendList } from "../kv/list-sender.ts";
 import { KeepAliveCall } from "./keep-alive.ts";
 import type { Lessor } from "./lessor.ts";
 
@@ -219,20 +219,20 @@ function sendTimes(
     send(call, timeToLiveResponse, { header, id, ttl: NO_LEASE_TTL, ...times });
     return;
   }
-  whenPinnable(member, call, () => {
+  sendList(member, call, () => {
     const lease = member.leases.find(id);
     if (lease === undefined) {
       sendTimes(member, call, { id, keys }, undefined);
-      return;
+      return undefined;
     }
     const { index } = member.mvcc;
-    sendList(member, call, {
+    return {
       method: Paths.Lease.LeaseTimeToLive,
       head: encodeLeaseTimeToLiveResponse({ header: member.headers.encode(), id, ...times }),
       heldBytes: lease.keySlots.size * SORT_BYTES_PER_SLOT,
       select: sortLeaseKeys(index, lease),
       encoder: leaseKeyEncoder(index),
-    });
+    };
   });
 }
 
@@ -249,14 +249,14 @@ function listLeases(member: Lessor, call: UnaryCall): void {
   // Leases that are granted during the check may be missed by it.
   const maxCount = leases.count;
   const list = (): void =>
-    sendList(member, call, {
+    sendList(member, call, () => ({
       method,
       head: encodeLeaseLeasesResponse({ header: member.headers.encode() }),
       heldBytes: maxCount * LISTING_BYTES_PER_LEASE,
       select: sortLeases(leases.all(), maxCount, (lease) => leaseClock.expiryMs(lease)),
       encoder: leaseIdEncoder,
-    });
-  checkReadable(member, call, method, leases.all(), () => whenPinnable(member, call, list));
+    }));
+  checkReadable(member, call, method, leases.all(), list);
 }
 
 /** Calls `then` if the caller may read all keys of the leases. Otherwise fails the call. */

@@ -284,7 +284,7 @@ export class AutoMaintenance {
       case "evict": {
         const cut = yield* this.#findCut(bytesToEvict(policyInputs()));
         const needs = yield* this.#queryNeeds(timing.peerTimeoutMs);
-        if (cut === undefined || state.mvcc.compactRevision !== compactRevision) return "skipped";
+        if (state.mvcc.compactRevision !== compactRevision) return "skipped";
         // A single revision can make up most of the history.
         const isTooDeep = cut.freedBytes > state.mvcc.spaceUsage.historyBytes / 2;
         if (isTooDeep && budget.tryExtend()) return "skipped";
@@ -299,7 +299,7 @@ export class AutoMaintenance {
     }
   }
 
-  #findCut(bytes: number): Task<HistoryCut | undefined> {
+  #findCut(bytes: number): Task<HistoryCut> {
     const { clock, state } = this.#deps;
     const label = { operation: "history measurement", peer: null };
     return runJob(clock.jobs.internal, findHistoryCut(state.mvcc, bytes), label);

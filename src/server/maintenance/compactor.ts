@@ -335,7 +335,7 @@ export class Compactor {
       // Nothing repays the debt during this wait, so it would keep writes slow for minutes.
       this.#debtBytes = Math.min(this.#debtBytes, debtAllowanceBytes);
       if (!this.#isSpaceShort) continue;
-      const count = pins.abortReaders(job.revision);
+      const count = pins.revoke(job.revision);
       if (count === 0) continue;
       log.warn("aborted reads that were blocking a compaction, because space is short", {
         "compact-revision": job.revision,

@@ -73,7 +73,7 @@ export function* encodeLeaseKeys(
   lease: WithKeys,
   { headBytes, maxBytes }: { readonly headBytes: number; readonly maxBytes: number },
 ): Steps<Uint8Array | undefined> {
-  pins.add(currentRevision);
+  const pin = pins.acquire(currentRevision);
   try {
     const slots = yield* sortLeaseKeys(index, lease);
     const encoder = leaseKeyEncoder(index);
@@ -91,6 +91,6 @@ export function* encodeLeaseKeys(
     }
     return target;
   } finally {
-    pins.remove(currentRevision);
+    pin.release();
   }
 }

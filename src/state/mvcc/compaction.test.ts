@@ -369,14 +369,14 @@ test("pausing at a reader's revision changes neither the read nor the result, ev
       history.find(index.find(bytes("a"), 0, 1), pinned) &&
       s.store.findRecord(history.foundMainRevision, history.foundSubRevision);
     const existed = read();
-    pins.add(pinned);
+    const pin = pins.acquire(pinned);
     while (s.state.compaction.step() !== "blocked") {
       assert.notEqual(s.state.compaction.current, undefined);
       assert.equal(read(), existed);
       assert.deepEqual(finish(s.restarted()), expected);
     }
     assert.ok(s.state.compaction.deletedTotal > 0);
-    pins.remove(pinned);
+    pin.release();
     assert.deepEqual(finish(s), expected);
   }
 });

@@ -35,7 +35,7 @@ import { Errors } from "../../wire/errors.ts";
 import type { RpcError } from "../../wire/status.ts";
 import type { KeyIndex } from "./key-index.ts";
 import type { Mvcc } from "./mvcc.ts";
-import { ALL_REVISIONS } from "./pins.ts";
+import { ALL_REVISIONS, type Pin } from "./pins.ts";
 import { findRecordKey, foundKey } from "./record-key.ts";
 import { RecordScan, type ScannableRecords, type ScanVisitor } from "./record-store.ts";
 
@@ -212,10 +212,9 @@ export class KeyValueHashJob {
   readonly #compactRevision: number;
   readonly #revision: number;
   readonly #keepSet: KeepSet;
-  /** False for a compaction's own hash, which must block neither it nor a snapshot install. */
-  readonly #isPinning: boolean;
-  /** Undefined once the job is closed. */
-  #pinnedRevision: number | undefined = ALL_REVISIONS;
+  /** Undefined for a compaction's own hash, which must block neither it nor a snapshot install. */
+  #pin: Pin | undefined;
+  #isClosed = false;
 
   /**
    * The caller must have checked the revision with `checkHashRevision`. With `compaction`, the job
@@ -227,8 +226,7 @@ export class KeyValueHashJob {
     this.#compactRevision = compaction?.previousRevision ?? mvcc.compactRevision;
     this.#revision = revision === 0 && !isCompaction ? mvcc.currentRevision : revision;
     this.#keepSet = new KeepSet(mvcc.index, this.#revision, /* withTombstones */ isCompaction);
-    this.#isPinning = !isCompaction;
-    if (this.#isPinning) mvcc.pins.add(ALL_REVISIONS);
+    if (!isCompaction) this.#pin = mvcc.pins.acquire(ALL_REVISIONS);
   }
 
   /** Computes the hash, and closes the job. */
@@ -275,7 +273,7 @@ export class KeyValueHashJob {
 
   /** Replies to a message of `hashRecords`. */
   findKept(list: RecordList): Uint8Array {
-    assert(this.#pinnedRevision !== undefined, "a closed hash job uses the key index");
+    assert(!this.#isClosed, "a closed hash job uses the key index");
     const kept: number[] = [];
     forEachListedRecord(list, (main, sub, keyStart, keyEnd) => {
       kept.push(Number(this.#keepSet.has(list.keys, keyStart, keyEnd, main, sub)));
@@ -288,16 +286,15 @@ export class KeyValueHashJob {
    * delete records that the hash covers, so the records must be read from a pinned state.
    */
   allowCompaction(): void {
-    assert(this.#pinnedRevision === ALL_REVISIONS, "compaction is already allowed");
-    this.#mvcc.pins.add(this.#revision);
-    this.close();
-    this.#pinnedRevision = this.#revision;
+    assert(this.#pin?.revision === ALL_REVISIONS, "compaction is already allowed");
+    this.#pin.release();
+    this.#pin = this.#mvcc.pins.acquire(this.#revision);
   }
 
   close(): void {
-    if (this.#pinnedRevision !== undefined && this.#isPinning)
-      this.#mvcc.pins.remove(this.#pinnedRevision);
-    this.#pinnedRevision = undefined;
+    this.#isClosed = true;
+    this.#pin?.release();
+    this.#pin = undefined;
   }
 }
 

@@ -17,7 +17,7 @@ test("a few large revisions before many small ones are cut by their size", () =>
   const applied = new AppliedState();
   for (let at = 0; at < 28; at++) applied.put("large", "v".repeat(50_000));
   for (let at = 0; at < 2000; at++) applied.put("small", "v");
-  assert.equal(Job.runSync(findHistoryCut(applied.state.mvcc, 260_000))!.revision, 7);
+  assert.equal(Job.runSync(findHistoryCut(applied.state.mvcc, 260_000)).revision, 7);
 });
 
 test("the memory of history is what the index has allocated for it, and compaction frees it", () => {
@@ -68,7 +68,7 @@ test("a cut frees between half and all of the requested bytes, unless one revisi
         applied.finishCompaction();
       }
       const bytes = random.between(0, mvcc.spaceUsage.historyBytes / 2);
-      const { revision, freedBytes } = Job.runSync(findHistoryCut(mvcc, bytes))!;
+      const { revision, freedBytes } = Job.runSync(findHistoryCut(mvcc, bytes));
       const [before, freed, after] = [-1, 0, 1].map((offset) =>
         freedBy(applied, revision + offset),
       );

@@ -25,13 +25,9 @@ export interface HistoryCut {
   readonly freedBytes: number;
 }
 
-/**
- * Returns where to cut history to free about `bytes`, or undefined if a snapshot is about to
- * replace the store. Compactions wait for it.
- */
-export function* findHistoryCut(mvcc: Mvcc, bytes: number): Steps<HistoryCut | undefined> {
-  if (mvcc.pins.isDraining) return undefined;
-  mvcc.pins.add(ALL_REVISIONS);
+/** Returns where to cut history to free about `bytes`. Compactions wait for it. */
+export function* findHistoryCut(mvcc: Mvcc, bytes: number): Steps<HistoryCut> {
+  const pin = mvcc.pins.acquire(ALL_REVISIONS);
   try {
     // A compaction to `low` frees `freedBytes`, and the result is between `low` and `high`.
     let low = mvcc.compactRevision;
@@ -52,7 +48,7 @@ export function* findHistoryCut(mvcc: Mvcc, bytes: number): Steps<HistoryCut | u
     if (freedBytes === 0) return { revision: high, minRevision: high, freedBytes: bucketBytes };
     return { revision: low, minRevision: Math.min(minRevision, low), freedBytes };
   } finally {
-    mvcc.pins.remove(ALL_REVISIONS);
+    pin.release();
   }
 }
 

@@ -1,59 +1,90 @@
-// Reference counts for the revisions that are in use by readers that run over several event-loop
-// iterations. Such a reader pins its revision, so that a compaction does not delete the records
-// that it needs. A compaction deletes nothing that is visible at or above its own revision, so it
-// waits only for pins of older revisions, and new readers cannot starve it. A snapshot installation
-// waits for pins of any revision, so it holds back new readers with `isDraining`.
+// The revisions that are in use by readers that run over several event-loop iterations. Such a
+// reader pins its revision, so that a compaction does not delete the records that it needs. A
+// compaction deletes nothing that is visible at or above its own revision, so it waits only for
+// pins of older revisions, and new readers cannot starve it. A snapshot installation waits for pins
+// of any revision, so it holds back the reads of clients with `isDraining`.
+//
+// A reader whose progress depends on a client could block both forever, so its pin is revocable.
 
-import { assert } from "../../base/assert.ts";
-import { KeyedMap } from "../../base/keyed-map.ts";
 import type { RangeSource } from "./mvcc.ts";
 
 /** Pinning this value blocks every compaction, because it is below all revisions. */
 export const ALL_REVISIONS = -1;
 
+/** A reader that a slow client can stall. */
+export interface StallableReader {
+  /** Called after its pin has been released, because it held back space that is needed. */
+  onRevoked(): void;
+  /** Returns true if the reader continues on `source`, the data that a snapshot is replacing. */
+  moveTo?(source: RangeSource): boolean;
+}
+
+export class Pin {
+  readonly revision: number;
+  /** Makes the pin revocable. Without it, the reader must finish on its own. */
+  reader: StallableReader | undefined;
+  #heldIn: Set<Pin>;
+
+  constructor(heldIn: Set<Pin>, revision: number, reader: StallableReader | undefined) {
+    this.revision = revision;
+    this.reader = reader;
+    this.#heldIn = heldIn.add(this);
+  }
+
+  /** Does nothing if the pin has already been released or revoked. */
+  release(): void {
+    this.#heldIn.delete(this);
+  }
+
+  /** Only for `RevisionPins`. */
+  transfer(heldIn: Set<Pin>): void {
+    this.release();
+    this.#heldIn = heldIn.add(this);
+  }
+}
+
 export class RevisionPins {
-  readonly #counts = new KeyedMap<number, number>();
-  count = 0;
-  /** Callbacks that abort long-running readers, with the revision that each reader has pinned. */
-  readonly abortCallbacks: Map<() => void, number> = new Map();
-  /** Callbacks that move streamed ranges, with their pins, to the data that a snapshot replaces. */
-  readonly moveCallbacks: Set<(to: RangeSource) => void> = new Set();
-  /** True while a snapshot installation waits for readers. Requests that may pin must not start. */
+  readonly #pins = new Set<Pin>();
+  /** True while a snapshot installation waits for readers. See `whenPinnable` in api/kv/. */
   isDraining = false;
 
-  add(revision: number): void {
-    this.#counts.set(revision, (this.#counts.get(revision) ?? 0) + 1);
-    this.count++;
+  get count(): number {
+    return this.#pins.size;
   }
 
-  remove(revision: number): void {
-    const remaining = (this.#counts.get(revision) ?? 0) - 1;
-    assert(remaining >= 0, "a revision was unpinned more often than pinned", revision);
-    if (remaining === 0) this.#counts.delete(revision);
-    else this.#counts.set(revision, remaining);
-    this.count--;
+  acquire(revision: number, reader?: StallableReader): Pin {
+    return new Pin(this.#pins, revision, reader);
   }
 
-  /**
-   * Aborts the readers of revisions below `revision` that a slow client could stall. Only those
-   * readers register in `abortCallbacks`. All others finish on their own. Returns how many were
-   * aborted.
-   */
-  abortReaders(revision: number = Number.POSITIVE_INFINITY): number {
-    const readers = [...this.abortCallbacks].filter(([, pinned]) => pinned < revision);
-    for (const [abort] of readers) abort();
-    return readers.length;
+  /** Revokes the revocable pins of revisions below `revision`, and returns their number. */
+  revoke(revision: number = Number.POSITIVE_INFINITY): number {
+    let count = 0;
+    for (const pin of [...this.#pins]) {
+      // One reader's callback can end another reader.
+      if (pin.reader === undefined || pin.revision >= revision || !this.#pins.delete(pin)) continue;
+      count++;
+      pin.reader.onRevoked();
+    }
+    return count;
   }
 
-  /** True if every remaining reader is one that `abortReaders` would abort. */
+  /** Moves the readers that can continue on `source`, and returns their pins. */
+  moveReaders(source: RangeSource): RevisionPins {
+    const moved = new RevisionPins();
+    for (const pin of this.#pins) if (pin.reader?.moveTo?.(source)) pin.transfer(moved.#pins);
+    return moved;
+  }
+
+  /** True if every remaining pin is revocable. */
   get isDrained(): boolean {
-    return this.count === this.abortCallbacks.size;
+    for (const { reader } of this.#pins) if (reader === undefined) return false;
+    return true;
   }
 
   /** Returns the oldest pinned revision, or Infinity. */
   oldest(): number {
     let oldest = Number.POSITIVE_INFINITY;
-    for (const pinned of this.#counts.keys()) oldest = Math.min(oldest, pinned);
+    for (const { revision } of this.#pins) oldest = Math.min(oldest, revision);
     return oldest;
   }
 }

@@ -16,7 +16,7 @@ test("reading the head of a queue does not visit its consumed items", (t) => {
   const request = encodeRangeRequest({ key: bytes("q/"), rangeEnd: bytes("q0"), limit: 1 });
   const view = new RangeView();
   viewRange(request, 0, request.length, view);
-  const range = new SizedRange(mvcc, request, view, assert.fail);
+  const range = new SizedRange(mvcc, request, view);
   assert.ok(range.measure(10));
   assert.deepEqual([range.keyCount, range.total, range.more], [1, 2, true]);
   assert.ok(Buffer.from(range.next(1000)).includes("q/3998"));

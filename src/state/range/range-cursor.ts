@@ -9,6 +9,7 @@ import { checksumOfFound } from "../mvcc/found-record.ts";
 import type { KeyHistory } from "../mvcc/key-history.ts";
 import { KeyValueList } from "../mvcc/key-value-list.ts";
 import { keyRangeOf, type Mvcc } from "../mvcc/mvcc.ts";
+import type { Pin } from "../mvcc/pins.ts";
 import type { RangeResult } from "./range.ts";
 
 export interface ReadView extends RangeView {
@@ -105,7 +106,7 @@ export abstract class KeyScan {
   readonly #isTotalKnown: boolean;
   readonly #isKeyOrder: boolean;
   #selectedCount = 0;
-  #isPinned = false;
+  #pin: Pin | undefined;
   /** The estimated cost of loading the keys selected in this step. Subclasses add to it. */
   protected loadCost = 0;
 
@@ -180,16 +181,12 @@ export abstract class KeyScan {
 
   /** Protects the records of the revision from compaction until `close`. */
   protected pinRevision(): void {
-    if (this.#isPinned) return;
-    this.#isPinned = true;
-    this.mvcc.pins.add(this.revision);
+    this.#pin ??= this.mvcc.pins.acquire(this.revision);
   }
 
   /** Releases the pinned revision. No further steps are allowed. */
   close(): void {
-    if (!this.#isPinned) return;
-    this.#isPinned = false;
-    this.mvcc.pins.remove(this.revision);
+    this.#pin?.release();
   }
 }
 

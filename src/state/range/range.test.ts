@@ -59,7 +59,7 @@ test("measuring a page visits only the page's keys, not the rest of the range", 
   const view = new RangeView();
   viewRange(request, 0, request.length, view);
   const { mvcc } = s.state;
-  const sized = new SizedRange(mvcc, request, view, () => {});
+  const sized = new SizedRange(mvcc, request, view);
   assert.equal(sized.measure(6), true);
   assert.deepEqual([sized.keyCount, sized.more, sized.total], [5, true, 1000]);
   sized.close();
@@ -119,7 +119,7 @@ test("a streamed keys-only range keeps its leases despite overwrites and cache m
     t.mock.method(mvcc.records, "copyRecords", missEveryOther);
 
     for (const key of "ac") s.put(key, "v");
-    const sized = new SizedRange(mvcc, request, view, () => {});
+    const sized = new SizedRange(mvcc, request, view);
     while (!sized.measure(100));
     s.put("d", "v");
     const chunks: Buffer[] = [];

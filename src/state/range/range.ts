@@ -34,43 +34,46 @@ export function range(
     result.clear();
     return error;
   }
-  // A single key (an empty range end) needs no cursor, but only cursors encode keys-only responses.
-  if (view.rangeEndStart === view.rangeEndEnd && !view.keysOnly) {
-    rangeOne(mvcc, bytes, view, result, mvcc.readRevision);
-    return null;
-  }
-  openRange(mvcc, bytes, view, result).step(Number.POSITIVE_INFINITY);
+  if (isPlainKey(view)) {
+    const slot = findKey(mvcc, bytes, view, result);
+    if (slot >= 0) loadKey(mvcc, slot, result);
+    mvcc.metrics.ranges.value++;
+  } else openRange(mvcc, bytes, view, result).step(Number.POSITIVE_INFINITY);
   return null;
 }
 
+/** Reports whether `findKey` can serve a request. Only cursors encode keys-only responses. */
+export function isPlainKey(view: RangeView): boolean {
+  return view.rangeEndStart === view.rangeEndEnd && !view.keysOnly;
+}
+
 /**
- * Reads a single key without a cursor. The caller must have checked the revision with
- * `Mvcc.revisionError`. `newestRevision` is the newest revision that the read may see.
+ * The fast path for a single key, which needs no cursor. It fills `result` except for the KeyValue,
+ * and returns the slot to pass to `loadKey`, or -1 if there is no KeyValue. The caller must have
+ * checked the revision with `Mvcc.revisionError`.
  */
-function rangeOne(
+export function findKey(
   mvcc: Mvcc,
   bytes: Uint8Array,
   view: RangeView,
   result: RangeResult,
-  newestRevision: number,
-): void {
+): number {
   result.clear();
-  result.revision = newestRevision;
+  result.revision = mvcc.readRevision;
   const slot = mvcc.index.find(bytes, view.keyStart, view.keyEnd);
-  const history = mvcc.index.history;
-  const exists =
-    slot >= 0 && history.find(slot, view.revision > 0 ? view.revision : newestRevision);
-  if (exists) result.total = 1;
-  if (
-    exists &&
-    !view.countOnly &&
-    passesFilters(view, history.foundMainRevision, history.foundCreateRevision)
-  ) {
-    mvcc.loadFoundRecord(slot);
-    const records = mvcc.records;
-    result.kvs.push(records.foundBytes, records.foundStart, records.foundEnd);
-  }
-  mvcc.metrics.ranges.value++;
+  const { history } = mvcc.index;
+  if (slot < 0 || !history.find(slot, view.revision > 0 ? view.revision : result.revision))
+    return -1;
+  result.total = 1;
+  const { foundMainRevision, foundCreateRevision } = history;
+  return !view.countOnly && passesFilters(view, foundMainRevision, foundCreateRevision) ? slot : -1;
+}
+
+/** Adds the KeyValue that `findKey` has just found to `result`. */
+export function loadKey(mvcc: Mvcc, slot: number, result: RangeResult): void {
+  mvcc.loadFoundRecord(slot);
+  const { records } = mvcc;
+  result.kvs.push(records.foundBytes, records.foundStart, records.foundEnd);
 }
 
 /** Reads a range in steps. */

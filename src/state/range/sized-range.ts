@@ -6,7 +6,7 @@
 //            the response's `count`
 //   next     scan again and encode as many KeyValues as the caller has space for
 //
-// Both passes read the same revision, which is pinned against compaction. Measuring does not touch
+// Both passes read the same revision, which the owner pins. Measuring does not touch
 // the disk, because the key index has the size of every record. The exception is a keys-only range,
 // in which both passes read the records that have been superseded, to find their leases.
 //
@@ -17,7 +17,6 @@
 // passes then follow the sorted list instead of the key index.
 
 import { assert } from "../../base/assert.ts";
-import type { Steps } from "../../base/job.ts";
 import { COPY_BATCH_BYTES } from "../../storage/background-copier.ts";
 import { MAX_COPIES, RecordCopies } from "../../storage/record-copies.ts";
 import {
@@ -26,12 +25,10 @@ import {
   viewKeyValue,
   writeKeyValueOf,
 } from "../../wire/key-value.ts";
-import type { RangeView } from "../../wire/kv-requests.ts";
 import { KVS_TAG } from "../../wire/kv-responses.ts";
 import { sizeDelimited, writeUint32 } from "../../wire/protobuf/writer.ts";
 import { checksumOfFound, sizeOfFound } from "../mvcc/found-record.ts";
 import { keyRangeOf, type Mvcc, type RangeSource } from "../mvcc/mvcc.ts";
-import { findQuietThrough } from "../mvcc/quiet-range.ts";
 import { rememberCount, rememberedCount } from "./page-counts.ts";
 import { RangeResult } from "./range.ts";
 import {
@@ -50,7 +47,7 @@ import { SortedCursor } from "./sorted-cursor.ts";
  */
 const slots = new Uint32Array(MAX_COPIES);
 const scratchCopies = new RecordCopies();
-const leaseRecord = new RecordCopies();
+const oneRecord = new RecordCopies();
 const leaseView = new KeyValueView();
 /** A step stops reading records for their leases after this amount. */
 const MAX_LEASE_READ_BYTES = 1 << 20;
@@ -61,6 +58,19 @@ const RECORD_READ_COST_BYTES = 4096;
  * size.
  */
 const SPARE_KEYS = 8;
+
+/**
+ * Returns the record that the last `history.find` has found, or undefined on a cache miss. It is
+ * valid until the next call.
+ */
+export function tryCopyFound(source: RangeSource, slot: number): Uint8Array | undefined {
+  const { foundMainRevision, foundSubRevision } = source.index.history;
+  const size = sizeOfFound(source, slot);
+  oneRecord.reset(size);
+  const checksum = checksumOfFound(source, slot);
+  oneRecord.add(foundMainRevision, foundSubRevision, size, /* offset */ 0, checksum);
+  return source.records.copyRecords(oneRecord) ? oneRecord.bytes.subarray(0, size) : undefined;
+}
 
 export class SizedRange {
   /** The encoded size of the response's `kvs` field, including each entry's tag and length. */
@@ -74,15 +84,13 @@ export class SizedRange {
   stepCost = 0;
   /** The protobuf tag of the KeyValues. */
   kvsTag: number = KVS_TAG;
-  /** The header revision, which is the store's revision and not the requested revision. */
-  readonly headerRevision: number;
   /** Undefined for key order. A caller that does not call `next` may read the range from it. */
   readonly sorted: SortedCursor | undefined;
   readonly #store: Mvcc;
   /** The same as `#store`, until a snapshot replaces its data. */
   #mvcc: RangeSource;
   readonly #request: ReadView;
-  /** Advances if the range is the same at a later revision; see `reopen`. */
+  /** Advances if the range is the same at a later revision; see `advanceTo`. */
   #revision: number;
   readonly #startKey: string;
   readonly #endKey: string | undefined;
@@ -93,38 +101,26 @@ export class SizedRange {
   #seenKeys = 0;
   /** Where the next page begins, and the number of existing keys before it. */
   #nextPage: RangePosition | undefined;
-  /** The end of the KeyValues that have been laid out. `close` may move it behind `#sentKeys`. */
+  /** The end of the KeyValues that have been laid out. `moveTo` may move it before `#sentKeys`. */
   #planned: RangePosition;
   #sentKeys = 0;
   #readAhead: ReadAhead | undefined;
-  #isOpen = true;
   /** The result of `#tryFindLease`, and how much it has read in this step. */
   #foundLease = 0n;
   #leaseReadBytes = 0;
-  readonly #onAbort: () => void;
   /** True when the total is known from the start, so that `measure` may end at the limit. */
   readonly #isTotalKnown: boolean;
 
-  /** Reports whether a response may be large: that to a multi-key range that is not count-only. */
-  static supports(view: RangeView): boolean {
-    return !view.countOnly && view.rangeEndStart !== view.rangeEndEnd;
-  }
-
-  /**
-   * The caller must have checked the revision with `Mvcc.revisionError`. `onAbort` is called when
-   * the range is being streamed and holds back space that is needed. That callback must call
-   * `close`.
-   */
-  constructor(mvcc: Mvcc, bytes: Uint8Array, view: ReadView, onAbort: () => void) {
+  /** The caller must have checked the revision with `Mvcc.revisionError`. */
+  constructor(mvcc: Mvcc, bytes: Uint8Array, view: ReadView) {
     this.#mvcc = this.#store = mvcc;
     this.#request = { ...view };
-    this.headerRevision = mvcc.readRevision;
-    this.#revision = view.revision > 0 ? view.revision : this.headerRevision;
+    this.#revision = view.revision > 0 ? view.revision : mvcc.readRevision;
     ({ from: this.#startKey, to: this.#endKey } = keyRangeOf(bytes, view));
     this.#nextKey = this.#startKey;
     let total: number | undefined;
     if (!isKeyOrder(view) && !view.countOnly) {
-      this.sorted = new SortedCursor(mvcc, bytes, view, new RangeResult(), this.headerRevision);
+      this.sorted = new SortedCursor(mvcc, bytes, view, new RangeResult(), mvcc.readRevision);
     } else if (view.endSub === undefined) {
       total = seesLiveKeys(mvcc, this.#revision, view)
         ? mvcc.index.countLive(this.#startKey, this.#endKey)
@@ -134,63 +130,42 @@ export class SizedRange {
     this.#isTotalKnown = total !== undefined;
     this.total = total ?? 0;
     this.#planned = { key: this.#startKey, count: 0 };
-    this.#onAbort = onAbort;
-    mvcc.pins.add(this.#revision);
   }
 
-  readonly #moveTo = (source: RangeSource): void => {
-    this.close();
-    this.#readAhead = undefined;
+  /** Drops what was read ahead, and continues on `source`. */
+  moveTo(source: RangeSource): void {
+    this.#planned = this.#readAhead?.clear() ?? this.#planned;
+    if (source !== this.#mvcc) this.#readAhead = undefined;
     this.#mvcc = source;
-    this.#isOpen = true;
-    source.pins.add(this.#revision);
-    source.pins.abortCallbacks.set(this.#onAbort, this.#revision);
-  };
-
-  /**
-   * Checks whether a range that was closed for a compaction can continue, and if so, pins a later
-   * revision at which the unsent keys are the same. Returns false if it cannot continue.
-   */
-  *reopen(mvcc: Mvcc): Steps<boolean> {
-    const { index } = this.#mvcc;
-    const from = this.sorted === undefined ? this.#planned.key : this.#startKey;
-    const keys = { from, to: this.#endKey };
-    const quietThrough = yield* findQuietThrough(mvcc, keys, this.#revision + 1);
-    // The slots of a sorted range are valid only in the index that they came from.
-    if (quietThrough === undefined || mvcc.index !== index) return false;
-    this.#revision = quietThrough;
-    this.#moveTo(mvcc);
-    this.beginStreaming();
-    return true;
   }
 
-  /** The revision that the range reads and pins. */
-  get revision(): number {
-    return this.#revision;
+  /** The keys that `next` has yet to read begin here. */
+  get firstUnreadKey(): string {
+    return this.sorted === undefined ? this.#planned.key : this.#startKey;
   }
 
-  /** Call it when the range is measured, and its progress begins to depend on a client. */
-  beginStreaming(): void {
-    const { pins } = this.#mvcc;
-    pins.abortCallbacks.set(this.#onAbort, this.#revision);
-    pins.moveCallbacks.add(this.#moveTo);
+  /** Continues a measured range at a later revision, at which the unread keys are the same. */
+  advanceTo(revision: number): void {
+    this.#revision = revision;
+    this.#request.endSub = undefined;
+  }
+
+  rewind(): void {
+    this.close();
+    this.#planned = { key: this.#startKey, count: 0 };
+    this.#sentKeys = 0;
   }
 
   #rangeFrom(startKey: string) {
     return { revision: this.#revision, startKey, endKey: this.#endKey };
   }
 
-  /** Measures about `budget` keys. Returns true when done. Closes the range if it throws. */
+  /** Measures about `budget` keys. Returns true when done. */
   measure(budget: number): boolean {
     this.#leaseReadBytes = 0;
     this.stepCost = budget;
-    try {
-      const { sorted } = this;
-      return sorted === undefined ? this.#measureSome(budget) : this.#measureSorted(sorted, budget);
-    } catch (error) {
-      this.close();
-      throw error;
-    }
+    const { sorted } = this;
+    return sorted === undefined ? this.#measureSome(budget) : this.#measureSorted(sorted, budget);
   }
 
   #measureSome(budget: number): boolean {
@@ -346,17 +321,9 @@ export class SizedRange {
     return next.length;
   }
 
-  /**
-   * Releases the pinned revision and what was read ahead. A caller that pins the revision itself
-   * may keep reading in key order, and must then call this method again.
-   */
+  /** Releases the buffers that were read ahead. */
   close(): void {
-    this.#planned = this.#readAhead?.clear() ?? this.#planned;
-    if (!this.#isOpen) return;
-    this.#isOpen = false;
-    this.#mvcc.pins.remove(this.#revision);
-    this.#mvcc.pins.abortCallbacks.delete(this.#onAbort);
-    this.#mvcc.pins.moveCallbacks.delete(this.#moveTo);
+    this.#readAhead?.clear();
   }
 
   /**
@@ -401,13 +368,10 @@ export class SizedRange {
     let lease = this.#mvcc.leaseInMemory(slot, foundMainRevision, foundSubRevision);
     if (lease === undefined) {
       if (this.#leaseReadBytes >= MAX_LEASE_READ_BYTES) return false;
-      const size = sizeOfFound(this.#mvcc, slot);
-      leaseRecord.reset(size);
-      const checksum = checksumOfFound(this.#mvcc, slot);
-      leaseRecord.add(foundMainRevision, foundSubRevision, size, /* offset */ 0, checksum);
-      if (!this.#mvcc.records.copyRecords(leaseRecord)) return false;
-      this.#leaseReadBytes += RECORD_READ_COST_BYTES + size;
-      viewKeyValue(leaseRecord.bytes, 0, size, leaseView);
+      const record = tryCopyFound(this.#mvcc, slot);
+      if (record === undefined) return false;
+      this.#leaseReadBytes += RECORD_READ_COST_BYTES + record.length;
+      viewKeyValue(record, 0, record.length, leaseView);
       lease = leaseView.lease;
     }
     this.#foundLease = lease;

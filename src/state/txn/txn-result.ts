@@ -13,9 +13,12 @@
 // the last. Neither pass recurses, so both can stop at any operation and resume in a later
 // event-loop iteration.
 
+import type { Steps } from "../../base/job.ts";
 import { sizeDelimited, sizeNumber, writeNumber, writeUint32 } from "../../wire/protobuf/writer.ts";
 import { MAX_MESSAGE_BYTES } from "../../wire/rpc.ts";
+import { RpcError } from "../../wire/status.ts";
 import { OpField } from "../../wire/txn-cursor.ts";
+import type { RangeSource } from "../mvcc/mvcc.ts";
 import { type DeferredRead, MEASURED_KEYS_PER_STEP } from "../range/deferred-read.ts";
 import type { OutputChunk, ResponseBody } from "../range/response-body.ts";
 
@@ -161,16 +164,21 @@ const OPS_PER_CHUNK = 128;
  * again when they are written, so that the memory does not grow with the number of operations.
  */
 const MAX_KEPT_SORT_BYTES = 1 << 20;
+/** The cost of resuming a read that needs no check. */
+const RESUME_COST_US = 0.5;
 
 /** Encodes the fields `succeeded` and `responses` incrementally, and does the deferred reads. */
 export class TxnBody implements ResponseBody {
   /** Measuring stops once it exceeds the size of any message. It is then only a lower bound. */
   sizeBytes = 0;
+  readonly mayHoldMemory = true;
   readonly #txn: TxnResult;
   /** The sizes of the operations at this index and later have been computed. */
   #sizedFrom: number;
   #isSized = false;
   #keptBytes = 0;
+  /** The operations before this index have not kept their sorted keys. */
+  #keptFrom = 0;
   /** The read that is being measured or written. */
   #current: DeferredRead | null = null;
   /** The index of the next operation to write, or -1 if `succeeded` is not written yet. */
@@ -231,7 +239,10 @@ export class TxnBody implements ResponseBody {
     if (!read.measure()) return false;
     this.#current = null;
     this.sizeBytes += read.sizeBytes;
-    if (this.#keptBytes >= MAX_KEPT_SORT_BYTES && read.heldBytes > 0) read.close();
+    if (this.#keptBytes >= MAX_KEPT_SORT_BYTES && read.heldBytes > 0) {
+      this.#keptFrom ||= this.#sizedFrom;
+      read.close();
+    }
     this.#keptBytes += read.heldBytes;
     return true;
   }
@@ -253,7 +264,7 @@ export class TxnBody implements ResponseBody {
         this.#current = read;
         if (read.isMeasured && !read.isDone && output.freeBytes > 0) read.writeNext(output);
         if (!read.isDone) return;
-        read.close();
+        if (this.#op < this.#keptFrom && read.heldBytes > 0) read.close();
         output.length = writeOpTail(op, output.spaceForFields(), output.length);
       }
       this.#isHeadWritten = false;
@@ -265,7 +276,31 @@ export class TxnBody implements ResponseBody {
     else this.#current.whenReady(task);
   }
 
+  rewind(): void {
+    for (const { read } of this.#txn.ops) read?.rewind();
+    this.#current = null;
+    this.#op = -1;
+    this.#isHeadWritten = false;
+  }
+
+  *resume(willRewind: boolean): Steps<number | RpcError> {
+    let oldestRevision = Number.POSITIVE_INFINITY;
+    for (const { read } of this.#txn.ops) {
+      const revision = read === null ? oldestRevision : yield* read.resume(willRewind);
+      if (revision instanceof RpcError) return revision;
+      oldestRevision = Math.min(oldestRevision, revision);
+      yield RESUME_COST_US;
+    }
+    return oldestRevision;
+  }
+
+  moveTo(source: RangeSource): boolean {
+    for (const { read } of this.#txn.ops) read?.moveTo(source);
+    // Only the current store can be sorted.
+    return this.#keptFrom === 0;
+  }
+
   close(): void {
-    this.#current?.close();
+    for (const { read } of this.#txn.ops) read?.close();
   }
 }

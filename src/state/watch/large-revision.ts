@@ -12,6 +12,7 @@ import type { RecordVisitor } from "../../storage/overlay.ts";
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
 import { copyRange } from "../../wire/protobuf/writer.ts";
 import type { Mvcc } from "../mvcc/mvcc.ts";
+import type { Pin } from "../mvcc/pins.ts";
 import { keyOfRecord } from "../mvcc/record-key.ts";
 import { EventBatch } from "./event-batch.ts";
 import { MAX_RESPONSE_HEAD_BYTES } from "./event-sender.ts";
@@ -83,7 +84,7 @@ export class LargeRevision {
   readonly #index = new WatcherIndex();
   readonly #events = new Map<WatcherGroup, GroupEvents>();
   readonly #cursor = newCursor(/* nextSub */ 0, Number.POSITIVE_INFINITY);
-  #pinnedRevision: number | undefined;
+  #pin: Pin | undefined;
   #retainedBytes = 0;
 
   /** The next revision of each of the `watchers` must be `revision`. */
@@ -101,10 +102,9 @@ export class LargeRevision {
     for (const watcher of watchers) this.#index.add(watcher, revision);
     // Protect this revision from compaction, and also the one before it, because events may include
     // the previous KeyValue. A compaction that is already scheduled is not held back.
-    this.#pinnedRevision = Math.max(revision - 1, mvcc.compactRevision);
-    mvcc.pins.add(this.#pinnedRevision);
-    mvcc.pins.abortCallbacks.set(this.#abort, this.#pinnedRevision);
-    this.#batch = new EventBatch(mvcc, this.#pinnedRevision);
+    const pinned = Math.max(revision - 1, mvcc.compactRevision);
+    this.#pin = mvcc.pins.acquire(pinned, { onRevoked: () => this.onAborted() });
+    this.#batch = new EventBatch(mvcc, pinned);
   }
 
   /** True when the first pass is complete. */
@@ -140,7 +140,7 @@ export class LargeRevision {
 
   /** Encodes the watcher's next events again. The result can be empty before the cursor is done. */
   reread(watcher: Watcher, cursor: RevisionCursor): EventChunk[] {
-    assert(this.#pinnedRevision !== undefined, "read of an unpinned revision", this.revision);
+    assert(this.#pin !== undefined, "read of an unpinned revision", this.revision);
     const group = watcher.group!;
     return this.#step(cursor, group, (matches) => this.#chunksOf(group, [...matches.keys()]));
   }
@@ -159,13 +159,9 @@ export class LargeRevision {
     for (const watcher of this.watchers) this.release(watcher);
   }
 
-  readonly #abort = (): void => this.onAborted();
-
   #unpin(): void {
-    if (this.#pinnedRevision === undefined) return;
-    this.#mvcc.pins.remove(this.#pinnedRevision);
-    this.#mvcc.pins.abortCallbacks.delete(this.#abort);
-    this.#pinnedRevision = undefined;
+    this.#pin?.release();
+    this.#pin = undefined;
   }
 
   #dropChunks(): void {

@@ -102,7 +102,7 @@ type Fault = (fixture: Fixture, client: RawClient) => unknown;
 const GRPC_FAULTS: Readonly<Record<string, Fault>> = {
   eviction: (fixture) => fixture.evict(),
   "a limit's error": ({ calls }) => calls[0]?.fail(Errors.RequestTooManyRequests),
-  "a revoked pin": ({ api }) => api.member.mvcc.pins.abortReaders(),
+  "a revoked pin": ({ api }) => api.member.mvcc.pins.revoke(),
   "a stall": ({ target }) => target.clock.advance(LARGE_RESPONSE_STALL_MS + 2000),
   "a second message that is too large": (_, client) =>
     client.send(client.data(1, Buffer.concat([Buffer.alloc(1), uint32(1 << 30)]))),

@@ -274,8 +274,9 @@ test("a put does not wait behind the page fetches of earlier reads", () => {
   );
   fixture.until(() => reads.some((call) => call.isDone));
   const fetched = mock.method(fixture.machine.disk.cachedPages, "add");
+  // Applying such a put needs the previous record, and so blocks all other writes.
   for (const i of [100, 200]) {
-    fixture.call(Paths.KV.Put, kv.encodePutRequest({ key: keyOf(i), prevKv: true }));
+    fixture.call(Paths.KV.Put, kv.encodePutRequest({ key: keyOf(i), ignoreValue: true }));
   }
   const before = fetched.mock.callCount();
   fixture.until(() => reads.every((call) => call.isDone));

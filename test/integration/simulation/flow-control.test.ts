@@ -204,12 +204,7 @@ test("the clients slow down as much as necessary if every quorum has a member in
 test("a stalled reader blocks compaction only until space is short", () => {
   const load = new Load(1, { quotaBackendBytes: 12e6, autoMaintenance: "off" });
   const { mvcc, backend } = load.leader;
-  const abort = (): void => {
-    mvcc.pins.remove(1);
-    mvcc.pins.abortCallbacks.delete(abort);
-  };
-  mvcc.pins.add(1);
-  mvcc.pins.abortCallbacks.set(abort, 1);
+  mvcc.pins.acquire(1, { onRevoked() {} });
   load.run(4);
   assert.equal(mvcc.pins.count, 1, "space is plentiful");
   assert.ok(load.run(6) > 90, "slowing down writes would not help");
@@ -241,7 +236,7 @@ test("earlier debt does not keep writes slow while a compaction waits for a read
   load.run(1);
   // This blocks the next compaction, but not the one that is running.
   const pinned = mvcc.compactRevision;
-  mvcc.pins.add(pinned);
+  mvcc.pins.acquire(pinned);
   load.compact();
   assert.ok(cluster.until(() => state.compaction.finishedRevision === pinned));
   assert.ok(flowControl.slowdown > 0);

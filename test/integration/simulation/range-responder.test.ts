@@ -9,6 +9,7 @@ import { Errors } from "../../../src/wire/errors.ts";
 import { encodeKeyValue } from "../../../src/wire/generated/messages/kv.ts";
 import {
   decodeDeleteRangeResponse,
+  decodePutResponse,
   decodeRangeResponse,
   encodeDeleteRangeRequest,
   encodePutRequest,
@@ -37,14 +38,21 @@ class PullCall extends FakeUnary {
   chunkBytes: number[] = [];
   source: ResponseSource | undefined;
   isAborted = false;
+  willRewind = false;
   sizeBytes = 0;
+  heldBytes: number | undefined;
   readonly #chunks: Buffer[] = [];
 
   sendFrom(sizeBytes: number, source: ResponseSource): ResponseStream {
     this.source = source;
     this.sizeBytes = sizeBytes;
+    this.heldBytes = source.heldBytes;
     this.isCanceled = true;
+    const willRewind = (): boolean => this.willRewind;
     return {
+      get willRewind() {
+        return willRewind();
+      },
       abort: () => (this.isAborted = true),
       failAfterMessage: (error) => (this.error = error),
     };
@@ -268,7 +276,7 @@ test("aborting a slow reader ends its response and releases its pin", () => {
   startRange(member, all, call);
   member.world.runUntil(() => call.source !== undefined, 60_000);
   assert.ok(call.take(1000) && call.take(1000));
-  member.member.mvcc.pins.abortReaders();
+  member.member.mvcc.pins.revoke();
   assert.ok(call.isAborted);
   assert.equal(member.member.mvcc.pins.count, 0);
 });
@@ -284,13 +292,94 @@ test("a half-sent response that loses its revision is padded to its size, and th
   const { mvcc } = member.member;
   member.complete(Paths.KV.DeleteRange, encodeDeleteRangeRequest(all));
   member.complete(Paths.KV.Compact, encodeCompactionRequest({ revision: mvcc.currentRevision }));
-  mvcc.pins.abortReaders();
+  mvcc.pins.revoke();
   assert.equal(mvcc.pins.count, 0);
   for (const { chunkBytes, call } of readers) {
     while (call.take(chunkBytes));
     assert.deepEqual([call.error, call.isAborted], [Errors.Compacted, false]);
     assert.ok(decodeRangeResponse(call.response!).more, "the message looks like a whole result");
   }
+});
+
+const keyOf = (n: number): Buffer => Buffer.from(`key ${String(n).padStart(6, "0")}`);
+const someKeys = { key: Buffer.from("key "), rangeEnd: Buffer.from("key!") };
+const descending = { ...someKeys, sortOrder: SortOrder.DESCEND };
+const putOf = (key: string) => ({ requestPut: { key: Buffer.from(key) } });
+const READS = [
+  ["a Range", Paths.KV.Range, encodeRangeRequest(someKeys)],
+  ["a sorted Range", Paths.KV.Range, encodeRangeRequest(descending)],
+  ["a Txn", Paths.KV.Txn, encodeTxnRequest({ success: [{ requestRange: someKeys }] })],
+  [
+    "a Txn with writes and several reads",
+    Paths.KV.Txn,
+    encodeTxnRequest({
+      success: [
+        putOf("a"),
+        { requestRange: someKeys },
+        { requestRange: { key: keyOf(99) } },
+        { requestRange: descending },
+        putOf("b"),
+      ],
+    }),
+  ],
+] as const;
+
+/** Pauses a reader after its first keys, rewrites `changed`, and compacts with short space. */
+function interrupt(path: string, request: Uint8Array, changed: Buffer, willRewind = false) {
+  // Members with the same seed give the same response.
+  const wanted = filledMember(100, [5000]).complete(path, request).response!;
+  const member = filledMember(100, [5000]);
+  const { mvcc, state } = member.member;
+  const call = new PullCall();
+  call.willRewind = willRewind;
+  member.call(path, request, call);
+  assert.ok(member.world.runUntil(() => call.source !== undefined, 60_000));
+  assert.ok(call.take(20_000) && call.take(20_000));
+  for (const key of [changed, Buffer.from("other")])
+    member.complete(Paths.KV.Put, encodePutRequest({ key }));
+  state.compaction.schedule(mvcc.currentRevision, "auto-maintenance");
+  member.member.compactor.wake();
+  assert.equal(mvcc.pins.revoke(mvcc.compactRevision), 1);
+  member.world.runFor(5000);
+  assert.equal(state.compaction.current, undefined, "compaction did not finish");
+  while (!call.isAborted && call.take(20_000)) member.world.runFor(10);
+  assert.equal(mvcc.pins.count, 0);
+  const hasFailed = call.isAborted || call.error === Errors.Compacted;
+  assert.ok(hasFailed || Buffer.from(wanted).equals(call.response!), "the response has changed");
+  return hasFailed ? "failed" : "survived";
+}
+
+for (const [name, path, request] of READS) {
+  test(`${name} survives a revoked pin, unless a key that it has yet to read has changed`, () => {
+    assert.equal(interrupt(path, request, Buffer.from("other")), "survived");
+    assert.equal(interrupt(path, request, keyOf(50)), "failed");
+  });
+}
+
+test("a key that has been read may change, unless the transport will read it again", () => {
+  for (const [, path, request] of [READS[0], READS[2]]) {
+    assert.equal(interrupt(path, request, keyOf(0)), "survived");
+    assert.equal(interrupt(path, request, keyOf(0), /* willRewind */ true), "failed");
+  }
+});
+
+test("one large value is not read before its client is ready, for a get or a put's prev_kv", (t) => {
+  const member = filledMember(1, [1_400_000]);
+  const { mvcc } = member.member;
+  const reads = [t.mock.method(mvcc, "loadRecord"), t.mock.method(mvcc.records, "copyRecords")];
+  const [get, put] = [new PullCall(), new PullCall()];
+  startRange(member, { key: keyOf(0) }, get);
+  member.call(Paths.KV.Put, encodePutRequest({ key: keyOf(0), prevKv: true }), put);
+  assert.ok(member.world.runUntil(() => put.source !== undefined, 60_000));
+  assert.deepEqual(
+    reads.map(({ mock }) => mock.callCount()),
+    [0, 0],
+  );
+  for (const call of [get, put]) while (call.take(16_000)) member.world.runFor(10);
+  const { kvs, count } = decodeRangeResponse(get.response!);
+  assert.deepEqual([count, kvs[0]!.value.length], [1, 1_400_000]);
+  assert.deepEqual(decodePutResponse(put.response!).prevKv, kvs[0]);
+  assert.equal(mvcc.pins.count, 0);
 });
 
 /** Merges the chunks that a stream has sent. */
@@ -399,7 +488,7 @@ test("a stream whose client keeps reading survives a compaction, unless its pin 
     member.call(Paths.KV.Compact, encodeCompactionRequest({ revision: mvcc.currentRevision }));
     readSome();
     assert.ok(!stream.call.hasEnded && mvcc.compactRevision === mvcc.currentRevision);
-    if (isRevoked) mvcc.pins.abortReaders();
+    if (isRevoked) mvcc.pins.revoke();
     for (let count = 0; count < 100; count++) readSome();
     if (isRevoked) assert.equal(stream.call.error, Errors.Compacted);
     else assert.deepEqual(stream.kvs, before.kvs);
@@ -468,7 +557,7 @@ test("ranges that are read ahead", async (t) => {
   await t.test("free their buffers when they are aborted during a read", () => {
     const call = begin(all);
     assert.ok(buffersInUse() > 0 && backend.readTxCount > 1);
-    mvcc.pins.abortReaders();
+    mvcc.pins.revoke();
     assert.ok(call.isAborted);
     assertReleased();
   });
@@ -506,7 +595,7 @@ test("a large sorted range is encoded as the client reads it", () => {
     const call = new PullCall();
     check(member, request, rangeOf(member, request, call));
     assert.ok(call.chunkBytes.length > 50, `${call.chunkBytes.length} chunks`);
-    assert.equal(call.source!.heldBytes, 4 * 400);
+    assert.equal(call.heldBytes, 4 * 400);
     assert.equal(member.member.mvcc.pins.count, 0);
   }
 });

@@ -110,7 +110,7 @@ for (const [side, taskName] of [
 test("a follower that stops while a reader delays its snapshot leaves no file open", () => {
   const { cluster, at, stopAndCheck } = withStoppedFollower(/* isBehind */ true);
   const { mvcc, tasks } = cluster.start(at);
-  mvcc.pins.add(1);
+  mvcc.pins.acquire(1);
   cluster.checks.allow(SafetyRule.NoLeaks, "the test's pin must outlast the shutdown");
   assert.ok(cluster.until(() => tasks.runningNames.includes("snapshot installation")));
   cluster.world.runFor(2000);

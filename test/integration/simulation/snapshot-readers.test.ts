@@ -114,6 +114,26 @@ test("streamed ranges outlive an installation that lacks their revision, until s
   assert.ok(!follower.tasks.runningNames.includes("old readers"));
 });
 
+test("a streamed transaction outlives an installation too", () => {
+  const { cluster, leader, send, beginInstall } = start();
+  cluster.put(leader, "single", "value");
+  assert.ok(cluster.awaitResponses() && cluster.awaitApplied());
+  const single = { key: Buffer.from("single"), serializable: true };
+  const request = encodeTxnRequest({ success: [{ requestRange: ALL }, { requestRange: single }] });
+  const expected = send(Paths.KV.Txn, request, new FakeUnary());
+  const call = send(Paths.KV.Txn, request, new SlowCall());
+  beginInstall();
+  assert.ok(cluster.awaitApplied());
+  let response = Buffer.alloc(0);
+  while (response.length < call.sizeBytes) {
+    assert.ok(!call.isAborted);
+    response = Buffer.concat([response, call.source!.next(10_000)]);
+    cluster.world.runFor(200);
+  }
+  call.source!.close();
+  assert.ok(response.equals(expected.response!));
+});
+
 test("a physical compaction waits for the unfinished compaction in a snapshot", (t) => {
   const { cluster, leader, follower, send, beginInstall } = start();
   const [, step] = [leader, follower].map(({ state }) =>

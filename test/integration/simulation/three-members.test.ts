@@ -345,7 +345,7 @@ test("a duplicate snapshot that arrives during the install is ignored", () => {
     return { write, end: sink.end.bind(sink), abort: sink.abort.bind(sink) };
   };
   // A pinned revision delays the install, as indexing a million keys would.
-  member.mvcc.pins.add(1);
+  const pin = member.mvcc.pins.acquire(1);
   network.heal();
   assert.ok(cluster.until(() => cluster.snapshotsOf(member).length > 0));
   // Resend the snapshot, as a leader does if it missed the acknowledgment.
@@ -362,7 +362,7 @@ test("a duplicate snapshot that arrives during the install is ignored", () => {
   };
   next();
   assert.ok(cluster.until(() => isDone));
-  member.mvcc.pins.remove(1);
+  pin.release();
   assert.ok(cluster.awaitApplied());
   cluster.putMany(cluster.leader!, 400, "later");
   assert.ok(cluster.awaitResponses());
@@ -564,7 +564,7 @@ test("a follower stores entries and votes while it installs a snapshot", () => {
     assert.ok(cluster.awaitResponses());
     const restarted = cluster.start(node);
     // A pinned revision delays the install, as indexing a million keys would.
-    restarted.mvcc.pins.add(1);
+    const pin = restarted.mvcc.pins.acquire(1);
     assert.ok(cluster.until(() => cluster.snapshotsOf(restarted).length > 0));
     cluster.kill(cluster.numberOf(other!));
     const leader = cluster.leader!;
@@ -578,7 +578,7 @@ test("a follower stores entries and votes while it installs a snapshot", () => {
     if (seed % 2 === 0) {
       cluster.crash(node);
       cluster.start(node);
-    } else restarted.mvcc.pins.remove(1);
+    } else pin.release();
     assert.ok(cluster.awaitApplied(), `seed ${seed}: did not catch up`);
     assert.equal(cluster.read(cluster.member(node), "meanwhile49"), "value 49");
     assert.equal(

@@ -86,7 +86,7 @@ test("a stalled client's revision is released when it disconnects, or when histo
     const [client] = stalledWatch(api);
     assert.equal(pins.count, 1);
     if (isDisconnected) client.close();
-    else pins.abortReaders();
+    else pins.revoke();
     assert.equal(pins.count, 0);
     assert.equal(client.call.error?.code, isDisconnected ? undefined : Code.Unavailable);
   }
