@@ -4,6 +4,7 @@
 import assert from "node:assert/strict";
 import { request as httpRequest } from "node:http";
 import { connect } from "node:http2";
+import { connect as connectTcp } from "node:net";
 import { type TestContext, test } from "node:test";
 import { WebSocket } from "ws";
 import { silentLogger } from "../../src/base/log.ts";
@@ -16,7 +17,7 @@ import { FrameWriter } from "../../src/net/http2/frame-writer.ts";
 import { Http2Sender } from "../../src/net/http2/sender.ts";
 import { Http2Stream } from "../../src/net/http2/stream.ts";
 import { defaultLimits } from "../../src/net/limits.ts";
-import { encodePutRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
+import { encodePutRequest, encodeRangeRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
 import { METHODS, Paths } from "../../src/wire/generated/services.ts";
 import { toJson } from "../../src/wire/json/to-json.ts";
 import { encodeMessage } from "../../src/wire/protobuf/message-codec.ts";
@@ -115,6 +116,21 @@ test("aborted and canceled calls", async (suite) => {
       return isMet();
     });
   const isStreaming = (): boolean => pins.count > 0 && pins.isDrained;
+
+  await suite.test("JSON: a large range is one HTTP chunk, as in etcd", async () => {
+    const body = toJson(METHODS.get(Paths.KV.Range)!.request, encodeRangeRequest(ALL_KEYS));
+    const socket = connectTcp(Number(host.split(":")[1]), "127.0.0.1");
+    const head = `Host: ${host}\r\nConnection: close\r\nContent-Length: ${body.length}`;
+    socket.write(`POST /v3/kv/range HTTP/1.1\r\n${head}\r\n\r\n${body}`);
+    const received: Buffer[] = [];
+    socket.on("data", (bytes: Buffer) => received.push(bytes));
+    await runUntil(() => socket.readableEnded);
+    const text = Buffer.concat(received).toString();
+    const [size, chunk, ...rest] = text.slice(text.indexOf("\r\n\r\n") + 4).split("\r\n");
+    assert.deepEqual([Number.parseInt(size!, 16), rest], [chunk!.length, ["0", "", ""]]);
+    assert.equal((JSON.parse(chunk!) as { kvs: unknown[] }).kvs.length, 120);
+    assert.equal(pins.count, 0);
+  });
 
   for (const [name, open, faults] of [
     ["gRPC", openGrpc, GRPC_FAULTS],

@@ -174,8 +174,9 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
       call: this,
       context: this.#context,
       output: this.#output,
-      printer: new JsonMessagePrinter(this.#responseDescriptor, sizeBytes, "spaced"),
+      newPrinter: () => new JsonMessagePrinter(this.#responseDescriptor, sizeBytes, "spaced"),
       source,
+      announceSize: this.#output.announceSize,
       write: (text, isLast) => this.#output.sendResponseChunk(text, isLast),
     });
     return this.#largeResponse;

@@ -17,6 +17,8 @@ export interface GatewayOutput {
   whenDrained(lowWaterBytes: number, task: () => void): void;
   /** Sends the response of a unary call. */
   respond(json: string): void;
+  /** If it is present, it must be told the size of a large response before the first part. */
+  readonly announceSize?: ((sizeBytes: number) => void) | undefined;
   /** Sends a part of a large response. */
   sendResponseChunk(text: string, isLast: boolean): void;
   /** Sends an error instead of the response. */
@@ -38,12 +40,15 @@ const JSON_TYPE: HeaderList = [["Content-Type", "application/json"]];
 const JSON_HEADERS: HeaderList = [...JSON_TYPE, ["Grpc-Metadata-Content-Type", "application/grpc"]];
 
 export class HttpOutput implements GatewayOutput {
+  /** As in etcd, a response is one HTTP/1.1 chunk, because some clients read only the first. */
+  readonly announceSize: ((sizeBytes: number) => void) | undefined;
   readonly #exchange: HttpExchange;
   readonly #dialect: JsonDialect;
 
   constructor(exchange: HttpExchange, dialect: JsonDialect) {
     this.#exchange = exchange;
     this.#dialect = dialect;
+    this.announceSize = exchange.beginChunk?.bind(exchange);
   }
 
   get queuedBytes(): number {

@@ -97,7 +97,7 @@ export class GatewayMessages {
       call: this.#call,
       context: this.#context,
       output: this.#output,
-      printer: new JsonMessagePrinter(this.#descriptor, message.length, "compact"),
+      newPrinter: () => new JsonMessagePrinter(this.#descriptor, message.length, "compact"),
       source,
       write: (text, isLast) => {
         const bytes = Buffer.from(text);
@@ -121,6 +121,9 @@ export class GatewayMessages {
 //
 //   source ─ chunk ─► JsonMessagePrinter ─ text ─► GatewayOutput ─► client
 //      ▲──── next chunk once the output has drained ─────┘
+//
+// If the output needs the size of the JSON first, the message is converted twice, and the first
+// pass only counts. Keeping its text instead would take memory in proportion to the message.
 
 /** Input chunk size. Converting one chunk takes about 1 ms. */
 const CHUNK_BYTES: number = 64 * 1024;
@@ -152,9 +155,13 @@ export class LargeMessageConverter implements ResponseStream {
   readonly #call: ErrorBoundary;
   readonly #context: GatewayContext;
   readonly #output: GatewayOutput;
-  readonly #printer: JsonMessagePrinter;
+  readonly #newPrinter: () => JsonMessagePrinter;
+  #printer: JsonMessagePrinter;
   readonly #source: ResponseSource;
   readonly #write: ChunkWriter;
+  /** Set during the pass that counts. */
+  #announceSize: ((sizeBytes: number) => void) | undefined;
+  #countedBytes = 0;
   #lastChunkMs: number;
   #stallTimer: Timer | undefined;
   #isClosed = false;
@@ -163,19 +170,26 @@ export class LargeMessageConverter implements ResponseStream {
     call: ErrorBoundary;
     context: GatewayContext;
     output: GatewayOutput;
-    printer: JsonMessagePrinter;
+    newPrinter: () => JsonMessagePrinter;
     source: ResponseSource;
+    announceSize?: GatewayOutput["announceSize"];
     write: ChunkWriter;
   }) {
     this.#call = options.call;
     this.#context = options.context;
     this.#output = options.output;
-    this.#printer = options.printer;
+    this.#newPrinter = options.newPrinter;
+    this.#printer = options.newPrinter();
+    if (options.source.rewind !== undefined) this.#announceSize = options.announceSize;
     this.#source = options.source;
     this.#write = options.write;
     this.#lastChunkMs = this.#context.clock.monotonicMs();
     this.#schedule();
     this.#watchForStall();
+  }
+
+  get willRewind(): boolean {
+    return this.#announceSize !== undefined;
   }
 
   /** Aborts the response because its source failed or the client stopped reading. */
@@ -210,10 +224,25 @@ export class LargeMessageConverter implements ResponseStream {
       return;
     }
     const text = this.#printer.push(chunk);
+    if (this.willRewind) {
+      this.#count(text);
+      return;
+    }
     const isLast = this.#printer.isDone;
     if (text !== "" || isLast) this.#write(text, isLast);
     if (isLast) this.close();
     else this.#output.whenDrained(MAX_QUEUED_BYTES, this.#schedule);
+  }
+
+  #count(text: string): void {
+    this.#countedBytes += Buffer.byteLength(text);
+    if (this.#printer.isDone) {
+      this.#announceSize!(this.#countedBytes);
+      this.#announceSize = undefined;
+      this.#printer = this.#newPrinter();
+      this.#source.rewind!();
+    }
+    this.#schedule();
   }
 
   readonly #schedule = (): void =>
@@ -250,6 +279,10 @@ export class BufferedResponse implements ResponseSource {
     const chunk = this.#message.subarray(this.#at, this.#at + maxBytes);
     this.#at += chunk.length;
     return chunk;
+  }
+
+  rewind(): void {
+    this.#at = 0;
   }
 
   close(): void {

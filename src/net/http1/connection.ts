@@ -9,6 +9,7 @@
 // net/http.
 
 import type { Socket } from "node:net";
+import { assert } from "../../base/assert.ts";
 import type { Clock } from "../../io/io.ts";
 import type { JobQueue } from "../../io/job-queue.ts";
 import type { Evictable, MemoryAccount, SharedBudget } from "../../io/shared-budget.ts";
@@ -420,6 +421,10 @@ export class Http1Exchange implements HttpExchange {
   readonly #extraHeaders: [string, string][] = [];
   readonly #drainWatcher: DrainWatcher;
   #isChunked = false;
+  /** The bytes that the open chunk still lacks. */
+  #chunkRestBytes = 0;
+  /** The line with the open chunk's size, until it has been written. */
+  #chunkHead: Uint8Array[] = [];
   #isClosed = false;
 
   /** @throws HttpParseError */
@@ -493,9 +498,17 @@ export class Http1Exchange implements HttpExchange {
     if (this.isEnded || this.#isClosed || this.method === "HEAD") return;
     const sizeBytes = chunks.reduce((sum, { length }) => sum + length, 0);
     if (sizeBytes === 0) return;
-    const size = Buffer.from(`${sizeBytes.toString(16)}\r\n`);
-    const all = this.#isChunked ? [size, ...chunks, LINE_END] : chunks;
+    if (this.#chunkRestBytes === 0) this.beginChunk(sizeBytes);
+    this.#chunkRestBytes -= sizeBytes;
+    assert(this.#chunkRestBytes >= 0, "a chunk exceeds its size by", -this.#chunkRestBytes);
+    const end = this.#chunkRestBytes === 0 ? [LINE_END] : [];
+    const all = this.#isChunked ? [...this.#chunkHead.splice(0), ...chunks, ...end] : chunks;
     this.#connection.write(all, this.#drainWatcher.check);
+  }
+
+  beginChunk(sizeBytes: number): void {
+    this.#chunkRestBytes = sizeBytes;
+    this.#chunkHead = [Buffer.from(`${sizeBytes.toString(16)}\r\n`)];
   }
 
   end(): void {

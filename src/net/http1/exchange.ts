@@ -53,6 +53,11 @@ export interface HttpExchange {
    * complete message.
    */
   write(chunks: readonly Uint8Array[]): void;
+  /**
+   * Makes the next `sizeBytes` a single chunk, however many calls of `write` they take. Absent if
+   * the protocol has no chunks.
+   */
+  beginChunk?(sizeBytes: number): void;
   end(): void;
   /** Aborts a partially sent response that cannot be completed. */
   abort(): void;
