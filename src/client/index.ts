@@ -20,10 +20,7 @@ export type { ClientTls, Pem, PemText } from "../net/grpc/client-tls.ts";
 export { type ErrorName, Errors } from "../wire/errors.ts";
 export * as messages from "../wire/generated/api-messages.ts";
 export { type Event, EventType, type KeyValue } from "../wire/generated/messages/kv.ts";
-export {
-  type RangeResponse,
-  SortOrder,
-} from "../wire/generated/messages/rpc-kv.ts";
+export type { RangeResponse } from "../wire/generated/messages/rpc-kv.ts";
 export {
   type CompareInit,
   CompareResult,
@@ -63,6 +60,7 @@ export { Maintenance } from "./rpc/generated/maintenance.ts";
 export { isUnbounded, keyAfter, prefixEnd, SMALLEST_KEY } from "./rpc/key-range.ts";
 export { Kv, MAX_TXN_OPS } from "./rpc/kv.ts";
 export { Lease } from "./rpc/lease.ts";
+export { type Page, type PageSource, readPages } from "./rpc/pager.ts";
 export { CheckedKv } from "./rpc/response-checks.ts";
 export { type HasEngine, Session } from "./rpc/session.ts";
 export { Watch, type WatchCreate } from "./rpc/watch.ts";

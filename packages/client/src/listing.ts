@@ -1,13 +1,11 @@
-// Paginated reads of a prefix. The first page fixes the revision and later pages are read at that
-// revision, so the result is a consistent snapshot. The next page is prefetched while the caller
-// processes the current page.
+// Reads of a prefix as one consistent snapshot, which arrives in pages.
 
 import {
-  type CheckedKv,
   isUnbounded,
-  type KeyValue,
   keyAfter,
-  SortOrder,
+  type Page,
+  type PageSource,
+  readPages,
 } from "../../../src/client/index.ts";
 import type { DecodeOptions, Entry, Key, RequestOptions, Scope } from "./scope.ts";
 
@@ -57,7 +55,7 @@ export class Listing<Value = string> implements AsyncIterable<Entry<Value>> {
   /** Iterating by page avoids several promises per entry. */
   async *#pages(): AsyncGenerator<Iterable<Entry<Value>>, void, undefined> {
     const options = { ...this.#options, revision: this.#revision };
-    for await (const { revision, kvs } of readPages(this.#scope, this.#prefix, options)) {
+    for await (const { revision, kvs } of listPages(this.#scope, this.#prefix, options)) {
       this.#revision = revision;
       yield this.#scope.entries(kvs, options);
     }
@@ -91,52 +89,28 @@ interface KeyRange {
   readonly rangeEnd: Uint8Array;
 }
 
-/**
- * The number of keys in the first page. Later pages are sized to about `PAGE_BYTES`, based on the
- * average entry in the previous page.
- */
+/** Most lists fit the first page, and so take one request. */
 const FIRST_PAGE_KEYS = 100;
 const MAX_PAGE_KEYS = 5_000;
-const PAGE_BYTES = 1 << 20;
 
-interface Page {
-  /** The revision of the snapshot. */
-  readonly revision: number;
-  readonly kvs: readonly KeyValue[];
-}
-
-export async function* readPages<Value>(
+export function listPages<Value>(
   scope: Scope<Value, never>,
   prefix: Key,
   options: ListOptions,
 ): AsyncGenerator<Page, void, undefined> {
-  const { after, serializable = false, keysOnly = false, order } = options;
-  const isDescending = order === "descending";
-  const sortOrder = isDescending ? SortOrder.DESCEND : SortOrder.NONE;
-  let revision = options.revision ?? 0;
-  let remaining = options.limit ?? Number.POSITIVE_INFINITY;
+  const { after, revision, limit, serializable, keysOnly } = options;
+  const isDescending = options.order === "descending";
   let range = scope.range(prefix);
   if (after !== undefined) range = rangeAfter(range, scope.encodeKey(after), isDescending);
-  const read = (limit: number): ReturnType<CheckedKv["range"]> => {
-    const request = { ...range, revision, limit, serializable, keysOnly, sortOrder };
-    return scope.call(/* verb */ "list", prefix, /* effect */ "read", options, (call) =>
-      scope.kv.range(request, call),
-    );
+  const source: PageSource = {
+    range: (request) =>
+      scope.call(/* verb */ "list", prefix, /* effect */ "read", options, (call) =>
+        scope.kv.range(request, call),
+      ),
+    rangeStream: (request) => scope.stream(options, (call) => scope.kv.rangeStream(request, call)),
   };
-  let next = remaining > 0 ? read(Math.min(FIRST_PAGE_KEYS, remaining)) : undefined;
-  while (next !== undefined) {
-    const { header, kvs, more } = await next;
-    revision ||= header.revision;
-    remaining -= kvs.length;
-    next = undefined;
-    if (more && remaining > 0) {
-      range = rangeAfter(range, kvs.at(-1)!.key, isDescending);
-      next = read(Math.min(nextPageLimit(kvs), remaining));
-      // Avoid an unhandled rejection if the caller stops iterating and the prefetch fails.
-      next.catch(() => {});
-    }
-    yield { revision, kvs };
-  }
+  const paged = { ...range, revision, limit, serializable, keysOnly, isDescending };
+  return readPages(source, paged, { firstKeys: FIRST_PAGE_KEYS, maxKeys: MAX_PAGE_KEYS });
 }
 
 /** Returns the part of the range that follows `last` in iteration order. */
@@ -151,9 +125,4 @@ function rangeAfter(
   }
   const next = keyAfter(last);
   return { key: Buffer.compare(next, key) < 0 ? key : next, rangeEnd };
-}
-
-function nextPageLimit(kvs: readonly KeyValue[]): number {
-  const bytes = kvs.reduce((sum, kv) => sum + kv.key.length + kv.value.length, 0);
-  return Math.max(1, Math.min(MAX_PAGE_KEYS, Math.floor((PAGE_BYTES * kvs.length) / (bytes + 1))));
 }

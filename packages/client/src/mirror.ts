@@ -16,7 +16,7 @@ import type { Change } from "./change-stream.ts";
 import { Emitter } from "./emitter.ts";
 import { watchCancelError } from "./error-mapping.ts";
 import { type EtcdError, isEtcdError } from "./etcd-error.ts";
-import { readPages } from "./listing.ts";
+import { listPages } from "./listing.ts";
 import { anySignal, type DecodeOptions, type OnInvalid, quote, type Scope } from "./scope.ts";
 
 /** Options for `Store.mirror`. */
@@ -253,7 +253,7 @@ export class Mirror<Value = string>
     const puts: RawChange[] = [];
     const missing = new Set(this.#cache.keys());
     let revision = 0;
-    for await (const page of readPages(this.#scope, this.#prefix, { signal: this.#signal })) {
+    for await (const page of listPages(this.#scope, this.#prefix, { signal: this.#signal })) {
       revision = page.revision;
       for (const kv of page.kvs) {
         const key = this.#tryDecodeKey(kv);

@@ -296,6 +296,30 @@ export class Scope<Value, Input> {
       combinedAbort?.release();
     }
   }
+
+  /** Runs a streamed read. The timeout applies to each message, and errors are not converted. */
+  async *stream<Message>(
+    options: RequestOptions,
+    run: (options: CallOptions) => AsyncIterable<Message>,
+  ): AsyncGenerator<Message, void, undefined> {
+    const { defaults } = this.options;
+    const timeoutMs = (options.timeoutMs ?? defaults.timeoutMs ?? DEFAULT_TIMEOUT_MS) || undefined;
+    const combinedAbort = joinSignals(options.signal, defaults.signal);
+    const signal = combinedAbort?.signal ?? options.signal ?? defaults.signal;
+    try {
+      signal?.throwIfAborted();
+      for await (const message of run({
+        connectTimeoutMs: timeoutMs,
+        idleTimeoutMs: timeoutMs,
+        signal,
+      })) {
+        signal?.throwIfAborted();
+        yield message;
+      }
+    } finally {
+      combinedAbort?.release();
+    }
+  }
 }
 
 /** A timeout that spans all requests of a multi-request operation. */

@@ -291,7 +291,7 @@ export class Store<Value = string, Input = Value> {
   }
 
   /**
-   * Lists the keys under `prefix` from a single revision, fetching them page by page.
+   * Lists the keys under `prefix` from a single revision, fetching them as they are iterated.
    *
    * @example
    * for await (const { key, value } of etcd.list("jobs/")) console.log(key, value);

@@ -16,20 +16,20 @@ import type { FlagSet } from "../../../cli/flag-set.ts";
 import type { CallEngine } from "../../../client/rpc/call-engine.ts";
 import type { ClientOptions } from "../../../client/rpc/dial.ts";
 import { errorText } from "../../../client/rpc/error-text.ts";
-import { keyAfter, prefixEnd, SMALLEST_KEY } from "../../../client/rpc/key-range.ts";
+import { prefixEnd, SMALLEST_KEY } from "../../../client/rpc/key-range.ts";
+import { type Page, readPages } from "../../../client/rpc/pager.ts";
 import { CheckedKv } from "../../../client/rpc/response-checks.ts";
 import { estimateResponseBytes } from "../../../client/rpc/shared-watch.ts";
 import { Watcher } from "../../../client/rpc/watcher.ts";
 import { Errors } from "../../../wire/errors.ts";
 import { type Event, EventType } from "../../../wire/generated/messages/kv.ts";
-import type { RangeResponse } from "../../../wire/generated/messages/rpc-kv.ts";
 import type { RequestOpInit } from "../../../wire/generated/messages/rpc-txn.ts";
 import type { WatchResponse } from "../../../wire/generated/messages/rpc-watch.ts";
 import { badArguments, Exit, ExitCode, onlyArgument } from "../../common/exit.ts";
 import { readAhead } from "../../common/read-ahead.ts";
 import { type CtlSession, logLine, tlsOptions, userAndPassword } from "../session/ctl-session.ts";
 
-/** Keys per request. */
+/** Keys per request, if the source cannot stream. */
 const PAGE_KEYS = 1000;
 
 /** The estimated memory of a decoded key-value pair, without its bytes. */
@@ -104,7 +104,7 @@ function destinationPrefix(flags: MirrorFlags): string {
   return flags.noDestPrefix.value || skipsInitialSync(flags) ? "" : flags.prefix.value;
 }
 
-function estimatePageBytes({ kvs }: RangeResponse): number {
+function estimatePageBytes({ kvs }: Page): number {
   return kvs.reduce(
     (sum, { key, value }) => sum + PAIR_OVERHEAD_BYTES + key.length + value.length,
     0,
@@ -136,37 +136,23 @@ class Mirror {
 
   /** Copies the existing keys, then replicates their changes. @throws Exit when the watch ends */
   async copyAndFollow(): Promise<never> {
-    const first = await new CheckedKv(this.#source).range({ ...this.#range, limit: PAGE_KEYS });
-    const revision = first.header.revision;
-    const changes = this.#watch(revision + 1);
-    for await (const page of readAhead(this.#pages(first, revision), estimatePageBytes)) {
+    const sizes = { firstKeys: PAGE_KEYS, maxKeys: PAGE_KEYS };
+    const pages = readPages(new CheckedKv(this.#source), this.#range, sizes);
+    let changes: AsyncIterable<WatchResponse> | undefined;
+    for await (const page of readAhead(pages, estimatePageBytes)) {
+      changes ??= this.#watch(page.revision + 1);
       for (const { key, value } of page.kvs) {
         if (!this.#isMirrored(key)) continue;
         await this.#destination.put({ key: this.#rename(key), value });
         this.copiedKeyCount++;
       }
     }
-    return this.#replicate(changes);
+    return this.#replicate(changes!);
   }
 
   /** Replicates all changes starting at `startRevision`. @throws Exit when the watch ends */
   follow(startRevision: number): Promise<never> {
     return this.#replicate(this.#watch(startRevision));
-  }
-
-  async *#pages(first: RangeResponse, revision: number): AsyncGenerator<RangeResponse> {
-    const kv = new CheckedKv(this.#source);
-    for (let page = first; ; ) {
-      yield page;
-      const last = page.kvs.at(-1);
-      if (!page.more || last === undefined) return;
-      page = await kv.range({
-        ...this.#range,
-        key: keyAfter(last.key),
-        limit: PAGE_KEYS,
-        revision,
-      });
-    }
   }
 
   #watch(startRevision: number): AsyncIterable<WatchResponse> {

@@ -2,95 +2,39 @@
 
 import { numberText } from "../../../../base/english.ts";
 import { latin1Bytes } from "../../../../base/latin1.ts";
-import { maxOf } from "../../../../base/lists.ts";
 import { quote } from "../../../../cli/go-text.ts";
 import { guardedTxn } from "../../../../client/guarded-txn.ts";
 import type { KeyReport, KeySection } from "../../../../client/key-report.ts";
+import { prefixEnd, SMALLEST_KEY } from "../../../../client/rpc/key-range.ts";
 import {
-  isUnbounded,
-  keyAfter,
-  prefixEnd,
-  SMALLEST_KEY,
-} from "../../../../client/rpc/key-range.ts";
+  type Page,
+  type PagedRange,
+  type PageSource,
+  readPages,
+} from "../../../../client/rpc/pager.ts";
 import type { CheckedKv } from "../../../../client/rpc/response-checks.ts";
 import type { GuardedWrite } from "../../../../client/write-batcher.ts";
-import type { RangeChecksumRequest } from "../../../../wire/generated/messages/quorate.ts";
-import type { RangeResponse } from "../../../../wire/generated/messages/rpc-kv.ts";
 import { encodeBase64 } from "../../../../wire/json/base64.ts";
-import { Code } from "../../../../wire/status.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
-import { codeOf } from "./endpoints.ts";
 
 export function prefixRange(prefix: Uint8Array): { key: Uint8Array; rangeEnd: Uint8Array } {
   // etcd rejects an empty key, so an empty prefix starts at the smallest key, "\0".
   return { key: prefix.length > 0 ? prefix : SMALLEST_KEY, rangeEnd: prefixEnd(prefix) };
 }
 
-/** etcd builds a response in memory, so a page should have about this size. */
-const PAGE_BYTES = 4 << 20;
 /** Bounds a page in which the values are much larger than in the previous one. */
 const MAX_PAGE_KEYS = 128;
-/** Up to this many keys, counting them for each page costs etcd about as much as the request. */
-const MAX_WINDOW_KEYS = 4096;
 
-/** Reads a range at a revision other than 0. It reads pages from etcd before 3.7. */
-export async function* readInChunks(
-  session: CtlSession,
+export function readInChunks(
+  { longRunningOptions }: CtlSession,
   kv: CheckedKv,
-  range: RangeChecksumRequest,
-): AsyncGenerator<RangeResponse> {
-  try {
-    return yield* kv.rangeStream(range, session.longRunningOptions);
-  } catch (error) {
-    if (codeOf(error) !== Code.Unimplemented) throw error;
-  }
-  yield* readPages(range, (request) => kv.range(request, session.longRunningOptions));
-}
-
-/** The keys that are left under the first `depth` bytes of some key. They end before `end`. */
-interface Window {
-  readonly depth: number;
-  readonly end: Uint8Array;
-}
-
-/**
- * For each page, etcd counts all keys up to the end of the requested range, so plain pagination
- * takes quadratic time. While many keys are left, we therefore narrow the range to a longer prefix
- * of the last key, and return to the enclosing range when that prefix is exhausted.
- */
-export async function* readPages(
-  range: RangeChecksumRequest,
-  read: (request: RangeChecksumRequest & { limit: number }) => Promise<RangeResponse>,
-): AsyncGenerator<RangeResponse> {
-  const windows: Window[] = [{ depth: 0, end: range.rangeEnd }];
-  for (let { key } = range, limit = 1; windows.length > 0; ) {
-    const window = windows.at(-1)!;
-    const page = await read({ ...range, key, rangeEnd: window.end, limit });
-    yield page;
-    if (!page.more) {
-      key = windows.pop()!.end;
-      continue;
-    }
-    const lastKey = page.kvs.at(-1)!.key;
-    key = keyAfter(lastKey);
-    const narrower = page.count > MAX_WINDOW_KEYS ? narrow(window, lastKey) : undefined;
-    if (narrower !== undefined) windows.push(narrower);
-    const largestBytes = maxOf(
-      page.kvs.map(({ value }) => value.length),
-      1,
-    );
-    limit = Math.min(2 * limit, MAX_PAGE_KEYS, Math.ceil(PAGE_BYTES / largestBytes));
-  }
-}
-
-/** Returns the window of the shortest prefix of `key` that ends before `outer` does. */
-function narrow(outer: Window, key: Uint8Array): Window | undefined {
-  for (let depth = outer.depth + 1; depth <= key.length; depth++) {
-    const end = prefixEnd(key.subarray(0, depth));
-    if (isUnbounded(end)) continue;
-    if (isUnbounded(outer.end) || Buffer.compare(end, outer.end) < 0) return { depth, end };
-  }
-  return undefined;
+  range: PagedRange,
+): AsyncGenerator<Page> {
+  const source: PageSource = {
+    range: (request) => kv.range(request, longRunningOptions),
+    rangeStream: (request) => kv.rangeStream(request, longRunningOptions),
+  };
+  return readPages(source, range, { firstKeys: 1, maxKeys: MAX_PAGE_KEYS });
 }
 
 /** Implements `WriteBatcherDeps.send`. */

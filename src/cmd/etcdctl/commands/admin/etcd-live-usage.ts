@@ -17,7 +17,7 @@ import {
   type UsageRequest,
   type UsageResponse,
 } from "../../../../wire/generated/messages/quorate.ts";
-import { RpcError } from "../../../../wire/status.ts";
+import { isError } from "../../../../wire/status.ts";
 import { badArguments } from "../../../common/exit.ts";
 import { ProgressLine } from "../../../common/progress-line.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
@@ -106,8 +106,10 @@ async function scanKeys(
         }
         return keys;
       } catch (error) {
-        // etcd 3.7 streams a range at one revision.
-        if (!isCompacted(error) || keys.length === countBefore) throw error;
+        // The first page's revision may be compacted by now, or not yet applied on another member.
+        const isRevisionMissing =
+          isError(error, Errors.Compacted) || isError(error, Errors.FutureRev);
+        if (!isRevisionMissing || keys.length === countBefore) throw error;
         key = keyAfter(latin1Bytes(keys.at(-1)!.key));
       }
     }
@@ -133,15 +135,11 @@ async function findCompactRevision(
       await kv.range({ key, revision, countOnly: true, serializable: true }, session.callOptions);
       high = revision;
     } catch (error) {
-      if (!isCompacted(error)) throw error;
+      if (!isError(error, Errors.Compacted)) throw error;
       low = revision + 1;
     }
   }
   return low === 1 ? 0 : low;
-}
-
-function isCompacted(error: unknown): boolean {
-  return error instanceof RpcError && error.message === Errors.Compacted.message;
 }
 
 /** `keys` must be sorted by size, largest first. */
