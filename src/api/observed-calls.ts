@@ -108,6 +108,10 @@ export class ObservedUnaryCall extends ObservedCall<UnaryCall> implements UnaryC
     }
   }
 
+  get isCongested(): boolean {
+    return this.inner.isCongested === true;
+  }
+
   send(): void {
     this.reportEnd(null);
     this.inner.send();

@@ -34,7 +34,8 @@ const MAX_COMPACTION_COMMIT_BYTES = 64 * MIB;
 /** This share has no maximum, because a larger database has more pages to rewrite. */
 const COMPACTION_PAGE_RATIO = 1 / 8;
 
-/** A fraction of the client buffers, which follows them when they shrink. */
+/** These two are fractions of the client buffers, and follow them when they shrink. */
+export const UNSENT_OUTPUT_RATIO: number = 1 / 2;
 export const SOCKET_BUFFER_RATIO: number = 1 / 2;
 
 export interface MemoryShare {
@@ -46,6 +47,7 @@ export interface MemoryShare {
 
 export type ShareName =
   | "clientBuffers"
+  | "unsentOutput"
   | "watchStreams"
   | "usageResponses"
   | "socketBuffers"
@@ -67,6 +69,11 @@ export const MEMORY_SHARES: Readonly<Record<ShareName, MemoryShare>> = {
   clientBuffers: {
     holds: "Unread responses, partial requests, open calls and waiting logins",
     whenFull: "The clients that have held the most memory for the longest time are evicted",
+  },
+  unsentOutput: {
+    partOf: "clientBuffers",
+    holds: "Output over HTTP/2 that clients have yet to read",
+    whenFull: "Large responses wait, and clients that have stopped reading are evicted",
   },
   watchStreams: {
     partOf: "clientBuffers",
@@ -147,6 +154,7 @@ export function memoryPlan(limitBytes: number = Number.POSITIVE_INFINITY): Memor
   const clientBuffers = scale * MAX_CLIENT_BUFFER_BYTES;
   const sizes: Record<ShareName, number> = {
     clientBuffers,
+    unsentOutput: UNSENT_OUTPUT_RATIO * clientBuffers,
     watchStreams: scale * MAX_WATCH_STREAM_BYTES,
     usageResponses: scale * MAX_USAGE_BYTES,
     socketBuffers: SOCKET_BUFFER_RATIO * clientBuffers,

@@ -17,6 +17,8 @@
 // The flow control listed below keeps well-behaved clients from filling the SharedBudget, so that
 // they are slowed down instead of evicted. Bytes under flow control still count against the budget.
 //
+//   waitForRoom    delays large responses while unsent output fills half of the budget. Meanwhile,
+//                  the transport evicts the clients that have stopped reading
 //   RequestMemory  limits the receive window for large requests to 64 MiB per connection
 //   SendQueue      rejects new streams while a connection has 64 MiB of responses queued
 //   WatchStream    stops sending while the client is not reading, then catches up from history
@@ -40,6 +42,8 @@
 // When a charge takes the budget over its limit, eviction starts at the end of the current
 // event-loop iteration.
 
+import { FairQueue } from "../base/fair-queue.ts";
+import { UNSENT_OUTPUT_RATIO } from "../base/memory-plan.ts";
 import type { Clock } from "./io.ts";
 import { SLICE_MS } from "./job-queue.ts";
 
@@ -84,6 +88,8 @@ export class SharedBudget {
   usedBytes = 0;
   /** The long-lived part of `usedBytes`. */
   longLivedBytes = 0;
+  /** The part of `usedBytes` that clients release by reading. */
+  #unsentBytes = 0;
   /** The initial and highest value of `limitBytes`. */
   readonly maxBytes: number;
   /** The number of `evict` calls so far. */
@@ -95,6 +101,12 @@ export class SharedBudget {
   /** Accounts with a nonzero balance. */
   readonly #accounts = new Set<MemoryAccount>();
   #isEvicting = false;
+  /** The tasks of `waitForRoom`, by client network. */
+  readonly #waiting = new FairQueue<() => void>();
+  /** The account that holds the latest turn's output, and its unsent output before that turn. */
+  #lastTurn: { readonly account: MemoryAccount; readonly unsentBytes: number } | undefined;
+  #isWaking = false;
+  #isInTurn = false;
 
   constructor(clock: Pick<Clock, "monotonicMs" | "setImmediate">, limitBytes: number) {
     this.#clock = clock;
@@ -112,7 +124,70 @@ export class SharedBudget {
     const wantedBytes = Math.max(minBytes, this.usedBytes + bytes);
     this.limitBytes = Math.min(this.maxBytes, wantedBytes);
     this.#evictIfOverLimit();
+    this.#wakeIfRoom();
     return this.#isEvicting;
+  }
+
+  /** True while unsent output fills its share of the budget. */
+  get #isOutputFull(): boolean {
+    return this.#unsentBytes > UNSENT_OUTPUT_RATIO * this.limitBytes;
+  }
+
+  /** The number of responses that wait for room. */
+  get waitingCount(): number {
+    return this.#waiting.size;
+  }
+
+  /** True if a response has to wait for room before it produces a large chunk. */
+  get isCongested(): boolean {
+    return this.#isOutputFull || this.#waiting.size > 0;
+  }
+
+  /**
+   * Calls `task` when it is its turn to produce output, which it must do synchronously. Networks
+   * take turns, so that a host with many stalled connections delays only its own responses.
+   * Returns a function that ends the wait.
+   */
+  waitForRoom(network: string, task: () => void): () => void {
+    this.#waiting.add(network, task);
+    this.#wakeIfRoom();
+    return () => void this.#waiting.delete(network, task);
+  }
+
+  /** Records a change of an account's `unsentBytes`. Only `MemoryAccount` may call this method. */
+  recordUnsent(account: MemoryAccount, bytes: number): void {
+    this.#unsentBytes += bytes;
+    if (this.#isInTurn && bytes > 0)
+      this.#lastTurn ??= { account, unsentBytes: account.unsentBytes - bytes };
+    this.#wakeIfRoom();
+  }
+
+  /**
+   * Output that does not wait, such as watch events, can keep the share full. One response at a
+   * time therefore proceeds anyway, once the output of the previous turn has been read.
+   */
+  get #canStartTurn(): boolean {
+    if (this.#waiting.size === 0) return false;
+    const last = this.#lastTurn;
+    return (
+      !this.#isOutputFull || last === undefined || last.account.unsentBytes <= last.unsentBytes
+    );
+  }
+
+  #wakeIfRoom(): void {
+    if (this.#isWaking || !this.#canStartTurn) return;
+    this.#isWaking = true;
+    this.#clock.setImmediate(() => {
+      const untilMs = this.#clock.monotonicMs() + SLICE_MS;
+      while (this.#canStartTurn && this.#clock.monotonicMs() < untilMs) {
+        this.#lastTurn = undefined;
+        this.#isInTurn = true;
+        this.#waiting.popOldest()!();
+        this.#isInTurn = false;
+      }
+      this.#isWaking = false;
+      this.#wakeIfRoom();
+    });
   }
 
   /** Opens the account of one connection or request from `network` (see `clientNetworkOf`). */
@@ -185,15 +260,17 @@ export class MemoryAccount {
   chargedBytes = 0;
   /** See `setLongLivedBytes`. */
   longLivedBytes = 0;
+  /** The part of `chargedBytes` that was recorded with `countUnsent`. */
+  unsentBytes = 0;
   /** When the account last released memory. */
   lastReleaseMs = 0;
   readonly network: string;
   readonly owner: Evictable;
-  readonly #budget: SharedBudget;
+  readonly budget: SharedBudget;
   #isClosed = false;
 
   constructor(budget: SharedBudget, network: string, owner: Evictable) {
-    this.#budget = budget;
+    this.budget = budget;
     this.network = network;
     this.owner = owner;
   }
@@ -202,7 +279,14 @@ export class MemoryAccount {
   charge(bytes: number): void {
     if (bytes === 0 || this.#isClosed) return;
     this.chargedBytes += bytes;
-    this.#budget.recordChange(this, bytes);
+    this.budget.recordChange(this, bytes);
+  }
+
+  /** Records that `bytes` of a charge are output, which the client releases by reading it. */
+  countUnsent(bytes: number): void {
+    if (this.#isClosed) return;
+    this.unsentBytes += bytes;
+    this.budget.recordUnsent(this, bytes);
   }
 
   /** Sets the total of the account's long-lived memory, whose score does not grow with time. */
@@ -210,13 +294,14 @@ export class MemoryAccount {
     const change = bytes - this.longLivedBytes;
     if (change === 0 || this.#isClosed) return;
     this.longLivedBytes = bytes;
-    this.#budget.longLivedBytes += change;
-    this.#budget.recordChange(this, change);
+    this.budget.longLivedBytes += change;
+    this.budget.recordChange(this, change);
   }
 
   /** Releases all memory. Later charges are ignored. */
   close(): void {
     this.charge(-this.chargedBytes);
+    this.countUnsent(-this.unsentBytes);
     this.setLongLivedBytes(0);
     this.#isClosed = true;
   }

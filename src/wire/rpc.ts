@@ -115,6 +115,8 @@ export interface UnaryCall extends Caller, ResponseBuffer {
    * when flow control allows. If the transport lacks this method, use `reserve` and `send`.
    */
   sendFrom?(sizeBytes: number, source: ResponseSource): ResponseStream;
+  /** True while memory for output is short. `sendFrom` then waits for it, and `send` cannot. */
+  readonly isCongested?: boolean;
   fail(error: RpcError): void;
 }
 

@@ -159,6 +159,24 @@ const CASES: readonly Case[] = [
     },
   },
   {
+    name: "250 concurrent gets of 1.4 MB",
+    hasLease: false,
+    async run(member) {
+      const { kv } = member.client;
+      const key = bytes("large");
+      const value = randomBytes(1_400_000);
+      await kv.put({ key, value }, SLOW);
+      const gets = (get: () => Promise<void>) => Promise.all(Array.from({ length: 250 }, get));
+      await gets(async () =>
+        assert.ok(value.equals((await kv.range({ key }, SLOW)).kvs[0]!.value)),
+      );
+      // The same with a connection for each get.
+      await gets(async () =>
+        assert.ok((await call(member, Paths.KV.Range, { key })) > value.length),
+      );
+    },
+  },
+  {
     name: "concurrent clients that stop reading",
     hasLease: false,
     async run(member) {

@@ -25,9 +25,13 @@ import type { ServiceContext } from "./context.ts";
  */
 export const MAX_IN_PLACE_BYTES: number = 256 << 10;
 
+/** A response of up to this size never waits for memory, because waiting would take as much. */
+const MAX_UNDELAYED_BYTES = 4096;
+
 /** Reports whether to encode a response in one step, instead of streaming it with `sendFrom`. */
-export function fitsInPlace(_call: UnaryCall, sizeBytes: number): boolean {
-  return sizeBytes <= MAX_IN_PLACE_BYTES;
+export function fitsInPlace(call: UnaryCall, sizeBytes: number): boolean {
+  if (sizeBytes > MAX_IN_PLACE_BYTES) return false;
+  return sizeBytes <= MAX_UNDELAYED_BYTES || call.isCongested !== true;
 }
 
 /**

@@ -139,6 +139,10 @@ export class GrpcCall implements UnaryCall, StreamCall, ResponseStream, StreamSi
     return this.#isDone;
   }
 
+  get isCongested(): boolean {
+    return this.#stream.connection.account.budget.isCongested;
+  }
+
   get buffer(): Uint8Array {
     return this.#stream.sender.buffer;
   }

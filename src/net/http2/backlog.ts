@@ -41,6 +41,8 @@ export class Backlog<Stream> extends ListNode {
    * flag, so it can also be true for a stream in the ready queue.
    */
   isBlocked = false;
+  /** For how long it has been blocked while other responses were waiting for memory. */
+  blockedSeconds = 0;
   lowWaterBytes = 0;
   drainedTask: (() => void) | null = null;
 

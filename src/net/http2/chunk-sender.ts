@@ -1,11 +1,12 @@
 // Sends a connection's streamed responses. These are single messages that are too large to encode
 // in one step, so they are encoded and sent in chunks (this is unrelated to streaming RPCs). A
 // chunk is sent when response-scheduler.ts schedules it and both the flow-control windows and the
-// socket have capacity.
+// socket have capacity, and the memory budget has room (net/backpressure.ts).
 
 import { assert } from "../../base/assert.ts";
 import { copyOf } from "../../base/copy-bytes.ts";
 import type { ResponseSource } from "../../wire/rpc.ts";
+import { ChunkGate } from "../backpressure.ts";
 import type { FrameWriter } from "./frame-writer.ts";
 import { DEFAULT_MAX_FRAME_BYTES, ErrorCode } from "./frames.ts";
 import type { ResponseFeeder, ResponseScheduler } from "./response-scheduler.ts";
@@ -43,7 +44,8 @@ export class ChunkSender implements ResponseFeeder {
 
   begin(stream: Http2Stream, source: ResponseSource, sizeBytes: number): void {
     const { heldBytes = 0 } = source;
-    stream.unsentResponse = { source, heldBytes, remainingBytes: sizeBytes };
+    const gate = new ChunkGate(stream.connection.account);
+    stream.unsentResponse = { source, heldBytes, remainingBytes: sizeBytes, gate };
     stream.charge(heldBytes);
     this.#scheduler.begin(stream);
     if (this.#responseCount++ === 0) this.#frames.output.onWritten = this.#onWritten;
@@ -86,6 +88,11 @@ export class ChunkSender implements ResponseFeeder {
       this.#queue.markReady(stream);
       return -1;
     }
+    const retry = (): void => {
+      this.#scheduler.begin(stream);
+      this.sendChunk(stream, maxBytes);
+    };
+    if (!response.gate.tryPass(retry)) return -1;
     const windowBytes = Math.min(frames.windowBytes, stream.sendWindowBytes);
     // Request at least a full frame even if the window is smaller. The excess is queued below.
     const wanted = Math.min(maxBytes, Math.max(windowBytes, DEFAULT_MAX_FRAME_BYTES));
@@ -96,6 +103,7 @@ export class ChunkSender implements ResponseFeeder {
       response.source.whenReady(() => this.#scheduler.schedule(this, stream));
       return 0;
     }
+    response.gate.recordChunk(chunk.length, wanted);
     response.remainingBytes -= chunk.length;
     const { remainingBytes } = response;
     assert(
@@ -118,6 +126,7 @@ export class ChunkSender implements ResponseFeeder {
   end(stream: Http2Stream): void {
     const response = stream.unsentResponse;
     if (response === null) return;
+    response.gate.close();
     response.source.close();
     stream.charge(-response.heldBytes);
     stream.unsentResponse = null;

@@ -40,7 +40,8 @@ class FakeSocket extends EventEmitter {
   isPaused = false;
   readonly written: Buffer[] = [];
 
-  write(bytes: Uint8Array): boolean {
+  write(bytes: Uint8Array, onWritten?: () => void): boolean {
+    if (onWritten !== undefined && this.writableLength > 0) this.once("drain", onWritten);
     assert.equal(this.isEnded, false, "nothing is written after the end");
     this.written.push(Buffer.from(bytes));
     return true;

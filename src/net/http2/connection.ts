@@ -19,6 +19,7 @@ import { writeUint32 } from "../../base/big-endian.ts";
 import type { Evictable, MemoryAccount } from "../../io/shared-budget.ts";
 import { stallMeter } from "../../io/stall-meter.ts";
 import { ClientInfo } from "../../wire/rpc.ts";
+import { ReadMeter } from "../backpressure.ts";
 import type { TransportLimit } from "../limit-reports.ts";
 import {
   CONNECTION_WINDOW_BYTES,
@@ -82,13 +83,12 @@ export class Http2Connection implements SenderOwner, OpenStreamsOwner, PingListe
   #deferredInput: Uint8Array | null = null;
   /** When the current time slice for handling input ends. */
   #sliceEndMs = 0;
-  /**
-   * The socket's write backlog at the last `#sweep`. This amount is charged to the memory account.
-   */
+  /** The part of the socket's write backlog that is charged to the memory account. */
   #backlogBytes = 0;
   /** Total output accepted by the kernel, and when that total last changed. */
   #acceptedBytes = 0;
   #lastProgressMs: number;
+  readonly #readMeter = new ReadMeter();
 
   constructor(
     context: Http2Context,
@@ -108,6 +108,7 @@ export class Http2Connection implements SenderOwner, OpenStreamsOwner, PingListe
     this.#output = new OutputBuffer(socket);
     this.#sender = new Http2Sender(this, this.#output, context.outbox, context.responses);
     this.#account = context.budget.open(clientNetworkOf(socket.remoteAddress), this);
+    this.#output.onBacklog = () => this.#chargeBacklog();
     this.#streams = new OpenStreams(this, context.clock, this.#account, this.#sender);
     this.#receiver = new Http2Receiver(context, this, this.#sender, this.#streams);
     this.#reader = new FrameReader(this.#receiver, "borrow");
@@ -305,17 +306,35 @@ export class Http2Connection implements SenderOwner, OpenStreamsOwner, PingListe
       this.#fail(new ConnectionError(ErrorCode.SettingsTimeout, "SETTINGS not acknowledged"));
     }
     this.#sender.sendHeldPingAck();
-    const backlogBytes = this.#socket.writableLength;
-    this.#account.charge(backlogBytes - this.#backlogBytes);
-    this.#backlogBytes = backlogBytes;
+    this.#chargeBacklog();
+    this.#checkReadRate();
     const { acceptedBytes } = this.#output;
-    if (backlogBytes === 0 || acceptedBytes !== this.#acceptedBytes) {
+    if (this.#backlogBytes === 0 || acceptedBytes !== this.#acceptedBytes) {
       this.#acceptedBytes = acceptedBytes;
       this.#lastProgressMs = nowMs;
     } else if (nowMs - this.#lastProgressMs >= WRITE_STALL_MS) {
       this.#report("stall");
       this.destroy();
     }
+  }
+
+  #chargeBacklog(): void {
+    const changeBytes = this.#socket.writableLength - this.#backlogBytes;
+    this.#backlogBytes += changeBytes;
+    this.#account.charge(changeBytes);
+    this.#account.countUnsent(changeBytes);
+  }
+
+  /** Evicts what the client has stopped reading, if other responses wait for its memory. */
+  #checkReadRate(): void {
+    const { unsentBytes, budget } = this.#account;
+    const hasStopped = this.#readMeter.hasStopped(this.#output.acceptedBytes, unsentBytes);
+    if (unsentBytes === 0 || budget.waitingCount === 0) return;
+    // Resetting streams does not free the output that is queued in the socket.
+    if (hasStopped && this.#backlogBytes > 0) {
+      budget.evictionCount++;
+      this.destroy();
+    } else this.#streams.evictStopped(hasStopped);
   }
 
   #report(limit: TransportLimit, reason?: string): void {

@@ -5,7 +5,12 @@ import type { Clock } from "../../io/io.ts";
 import { SLICE_MS } from "../../io/job-queue.ts";
 import type { MemoryAccount } from "../../io/shared-budget.ts";
 import type { ClientInfo } from "../../wire/rpc.ts";
-import { HEADER_ALLOWANCE_BYTES, LINGER_MS, STREAM_MEMORY_BYTES } from "../limits.ts";
+import {
+  HEADER_ALLOWANCE_BYTES,
+  LINGER_MS,
+  STOPPED_READER_SECONDS,
+  STREAM_MEMORY_BYTES,
+} from "../limits.ts";
 import { ErrorCode, FrameType } from "./frames.ts";
 import { RequestMemory } from "./request-memory.ts";
 import type { Http2Sender } from "./sender.ts";
@@ -208,6 +213,22 @@ export class OpenStreams implements StreamConnection {
       this.resetStream(stream, ErrorCode.EnhanceYourCalm);
       if (this.#clock.monotonicMs() >= untilMs) return;
     }
+  }
+
+  /**
+   * Resets the streams with unread output whose client has stopped reading, either that stream or,
+   * if `hasConnectionStopped`, all of them. Called once a second while memory is short.
+   */
+  evictStopped(hasConnectionStopped: boolean): void {
+    this.#forEach(this.table.all(), (stream) => {
+      const { backlog, hasQueuedData, unsentResponse } = stream;
+      const hasStopped = hasConnectionStopped
+        ? hasQueuedData || unsentResponse !== null
+        : hasQueuedData && backlog!.isBlocked && ++backlog!.blockedSeconds > STOPPED_READER_SECONDS;
+      if (!hasStopped) return;
+      this.account.budget.evictionCount++;
+      this.resetStream(stream, ErrorCode.EnhanceYourCalm);
+    });
   }
 
   /** Closes all streams when the connection closes, discarding their output. */

@@ -7,6 +7,7 @@
 // otherwise after the write completes.
 
 import { bufferPool } from "../../base/buffer-pool.ts";
+import { MIN_TRACKED_BACKLOG_BYTES } from "../limits.ts";
 import { acquireOutputBuffer, BULK_BUFFER_BYTES } from "../output-buffers.ts";
 
 /** The part of a socket that this file needs. */
@@ -42,6 +43,8 @@ export class OutputBuffer {
   writtenBytes = 0;
   /** Called when the kernel has accepted a write. */
   onWritten: (() => void) | undefined;
+  /** Called when a large backlog has grown or shrunk. */
+  onBacklog: (() => void) | undefined;
   readonly #sink: ByteSink;
   /** Buffers that were passed to the socket and have not been returned to the pool yet. */
   #inFlight: Uint8Array[] = [];
@@ -98,15 +101,22 @@ export class OutputBuffer {
       return;
     }
     this.writtenBytes += length;
-    this.#sink.write(bytes.subarray(0, length), this.onWritten);
+    const isTracked = length + this.#sink.writableLength >= MIN_TRACKED_BACKLOG_BYTES;
+    this.#sink.write(bytes.subarray(0, length), isTracked ? this.#onTracked : this.onWritten);
     const backlogBytes = this.#sink.writableLength;
     if (backlogBytes === 0) {
       bufferPool.release(bytes);
     } else {
       this.#inFlight.push(bytes);
       this.isBacklogged = backlogBytes > MAX_SOCKET_BACKLOG_BYTES;
+      if (isTracked) this.onBacklog?.();
     }
   }
+
+  readonly #onTracked = (): void => {
+    this.onBacklog?.();
+    this.onWritten?.();
+  };
 
   /** Discards all further output. */
   close(): void {

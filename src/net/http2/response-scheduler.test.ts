@@ -4,6 +4,7 @@ import fc from "fast-check";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { RawClient } from "../../../test/support/net/raw-client.ts";
 import { TestServer } from "../../../test/support/net/test-server.ts";
+import { SharedBudget } from "../../io/shared-budget.ts";
 import type { ResponseSource, UnaryCall } from "../../wire/rpc.ts";
 import {
   LARGE_RESPONSE_BACKLOG_BYTES,
@@ -242,7 +243,9 @@ class SlowConnection {
   }
 
   open(id: number): Http2Stream {
-    const connection = { account: { charge() {} } } as unknown as StreamConnection;
+    const connection = {
+      account: new SharedBudget(this.clock, 2 ** 40).open("", { evict() {} }),
+    } as StreamConnection;
     return new Http2Stream(id, connection, this.sender);
   }
 

@@ -73,6 +73,7 @@ export class ResponseScheduler {
     return this.count <= MAX_FULL_CHUNK_RESPONSES;
   }
 
+  /** Starts the stream's stall timeout, or restarts it. */
   begin(stream: Http2Stream): void {
     this.#lastChunkMs.set(stream, this.#clock.monotonicMs());
   }
@@ -91,6 +92,7 @@ export class ResponseScheduler {
   sweep(nowMs: number, reports?: LimitReports): void {
     for (const [stream, lastChunkMs] of this.#lastChunkMs) {
       if (nowMs - lastChunkMs < LARGE_RESPONSE_STALL_MS) continue;
+      if (stream.unsentResponse?.gate.isWaiting === true) continue;
       reports?.recordTransport("stall");
       stream.reset(ErrorCode.Cancel);
     }

@@ -70,6 +70,7 @@ export class SendQueue {
       backlog.unlink();
     }
     backlog.isBlocked = false;
+    backlog.blockedSeconds = 0;
     this.#ready.add(backlog);
   }
 
@@ -172,6 +173,7 @@ export class SendQueue {
   #charge(stream: Http2Stream, bytes: number): void {
     this.#heldBytes += bytes;
     stream.charge(bytes);
+    stream.connection.account.countUnsent(bytes);
   }
 
   /**

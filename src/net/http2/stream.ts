@@ -8,6 +8,7 @@
 
 import type { MemoryAccount } from "../../io/shared-budget.ts";
 import type { ClientInfo, ResponseSource } from "../../wire/rpc.ts";
+import type { ChunkGate } from "../backpressure.ts";
 import type { Backlog } from "./backlog.ts";
 import { DEFAULT_WINDOW_BYTES, type ErrorCode } from "./frames.ts";
 import type { RequestMemory } from "./request-memory.ts";
@@ -68,6 +69,7 @@ interface UnsentResponse {
   /** The source's memory, which is charged to the stream. */
   readonly heldBytes: number;
   remainingBytes: number;
+  readonly gate: ChunkGate;
 }
 
 export type HeaderFields = readonly (readonly [string, string])[];
