@@ -72,7 +72,7 @@ export const MEMORY_SHARES: Readonly<Record<ShareName, MemoryShare>> = {
   },
   unsentOutput: {
     partOf: "clientBuffers",
-    holds: "Output over HTTP/2 that clients have yet to read",
+    holds: "Output that clients have yet to read",
     whenFull: "Large responses wait, and clients that have stopped reading are evicted",
   },
   watchStreams: {

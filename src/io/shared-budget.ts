@@ -284,7 +284,7 @@ export class MemoryAccount {
 
   /** Records that `bytes` of a charge are output, which the client releases by reading it. */
   countUnsent(bytes: number): void {
-    if (this.#isClosed) return;
+    if (bytes === 0 || this.#isClosed) return;
     this.unsentBytes += bytes;
     this.budget.recordUnsent(this, bytes);
   }

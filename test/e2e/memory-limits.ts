@@ -170,10 +170,18 @@ const CASES: readonly Case[] = [
       await gets(async () =>
         assert.ok(value.equals((await kv.range({ key }, SLOW)).kvs[0]!.value)),
       );
-      // The same with a connection for each get.
+      // The same with a connection for each get, over gRPC and through the JSON gateway.
       await gets(async () =>
         assert.ok((await call(member, Paths.KV.Range, { key })) > value.length),
       );
+      const body = JSON.stringify({ key: btoa("large") });
+      await gets(async () => {
+        const response = await fetch(`http://${member.endpoint}/v3/kv/range`, {
+          method: "POST",
+          body,
+        });
+        assert.ok((await response.arrayBuffer()).byteLength > value.length);
+      });
     },
   },
   {

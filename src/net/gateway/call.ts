@@ -22,6 +22,7 @@ import {
   type UnaryCall,
 } from "../../wire/rpc.ts";
 import { Code, RpcError, reportedError } from "../../wire/status.ts";
+import { ChunkGate } from "../backpressure.ts";
 import { closeAfterError, containErrors } from "../grpc/error-boundary.ts";
 import type { GatewayCallMetrics } from "../grpc/metrics.ts";
 import { messageTooLarge, tooLargeToSend, unmarshalError } from "../grpc/text.ts";
@@ -115,6 +116,10 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
     return this.#isDone;
   }
 
+  get isCongested(): boolean {
+    return this.#context.budget.isCongested;
+  }
+
   get buffer(): Uint8Array {
     return this.#buffer;
   }
@@ -176,6 +181,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
       output: this.#output,
       newPrinter: () => new JsonMessagePrinter(this.#responseDescriptor, sizeBytes, "spaced"),
       source,
+      gate: new ChunkGate(this.memoryAccount),
       announceSize: this.#output.announceSize,
       write: (text, isLast) => this.#output.sendResponseChunk(text, isLast),
     });

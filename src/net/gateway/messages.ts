@@ -10,6 +10,7 @@ import { JsonMessagePrinter, toJson } from "../../wire/json/to-json.ts";
 import type { MessageDescriptor } from "../../wire/protobuf/descriptor.ts";
 import type { ResponseSource, ResponseStream } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
+import type { ChunkGate } from "../backpressure.ts";
 import { containErrors, type ErrorBoundary } from "../grpc/error-boundary.ts";
 import type { LimitReports } from "../limit-reports.ts";
 import { LARGE_RESPONSE_STALL_MS } from "../limits.ts";
@@ -158,6 +159,7 @@ export class LargeMessageConverter implements ResponseStream {
   readonly #newPrinter: () => JsonMessagePrinter;
   #printer: JsonMessagePrinter;
   readonly #source: ResponseSource;
+  readonly #gate: ChunkGate | undefined;
   readonly #write: ChunkWriter;
   /** Set during the pass that counts. */
   #announceSize: ((sizeBytes: number) => void) | undefined;
@@ -172,6 +174,8 @@ export class LargeMessageConverter implements ResponseStream {
     output: GatewayOutput;
     newPrinter: () => JsonMessagePrinter;
     source: ResponseSource;
+    /** Makes the response wait for memory. The messages of a stream are in memory already. */
+    gate?: ChunkGate;
     announceSize?: GatewayOutput["announceSize"];
     write: ChunkWriter;
   }) {
@@ -182,6 +186,7 @@ export class LargeMessageConverter implements ResponseStream {
     this.#printer = options.newPrinter();
     if (options.source.rewind !== undefined) this.#announceSize = options.announceSize;
     this.#source = options.source;
+    this.#gate = options.gate;
     this.#write = options.write;
     this.#lastChunkMs = this.#context.clock.monotonicMs();
     this.#schedule();
@@ -205,6 +210,7 @@ export class LargeMessageConverter implements ResponseStream {
     if (this.#isClosed) return;
     this.#isClosed = true;
     this.#stallTimer?.cancel();
+    this.#gate?.close();
     this.#source.close();
   }
 
@@ -216,7 +222,11 @@ export class LargeMessageConverter implements ResponseStream {
   convertNextChunk(): void {
     if (this.#isClosed) return;
     this.#lastChunkMs = this.#context.clock.monotonicMs();
+    // The pass that counts keeps nothing, so it does not wait.
+    const gate = this.willRewind ? undefined : this.#gate;
+    if (gate?.tryPass(() => this.convertNextChunk()) === false) return;
     const chunk = this.#source.next(CHUNK_BYTES);
+    gate?.recordChunk(chunk.length, CHUNK_BYTES);
     // If the source failed during `next`, it has aborted this response.
     if (this.#isClosed) return;
     if (chunk.length === 0 && this.#source.whenReady !== undefined) {
@@ -255,7 +265,8 @@ export class LargeMessageConverter implements ResponseStream {
   #watchForStall(): void {
     const { clock } = this.#context;
     this.#stallTimer = clock.after(LARGE_RESPONSE_STALL_MS, () => {
-      if (clock.monotonicMs() - this.#lastChunkMs < LARGE_RESPONSE_STALL_MS) this.#watchForStall();
+      const isRecent = clock.monotonicMs() - this.#lastChunkMs < LARGE_RESPONSE_STALL_MS;
+      if (isRecent || this.#gate?.isWaiting === true) this.#watchForStall();
       else {
         this.#context.limitReports?.recordTransport("stall");
         this.abort();

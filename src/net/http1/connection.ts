@@ -15,8 +15,9 @@ import type { JobQueue } from "../../io/job-queue.ts";
 import type { Evictable, MemoryAccount, SharedBudget } from "../../io/shared-budget.ts";
 import { stallMeter } from "../../io/stall-meter.ts";
 import { ClientInfo } from "../../wire/rpc.ts";
+import { ReadMeter } from "../backpressure.ts";
 import type { LimitReports, TransportLimit } from "../limit-reports.ts";
-import { LINGER_MS } from "../limits.ts";
+import { LINGER_MS, MIN_TRACKED_BACKLOG_BYTES } from "../limits.ts";
 import { clientNameOf, clientNetworkOf, remoteAddressOf } from "../remote-address.ts";
 import {
   type BodySink,
@@ -106,6 +107,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
   #kernelAcceptedBytes = 0;
   /** The last time at which the connection was known not to be stalled. */
   #lastProgressMs: number;
+  readonly #readMeter = new ReadMeter();
 
   constructor(owner: Http1Owner, socket: Socket) {
     this.#owner = owner;
@@ -194,6 +196,12 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     const queuedBytes = this.socket.writableLength;
     this.#updateCharge();
     const acceptedBytes = this.#writtenBytes - queuedBytes;
+    const { budget } = this.#account;
+    if (this.#readMeter.hasStopped(acceptedBytes, queuedBytes) && budget.waitingCount > 0) {
+      budget.evictionCount++;
+      this.evict();
+      return;
+    }
     // With a full pipeline buffer the socket is paused, so a disconnect would go unnoticed. The
     // stall timeout therefore also applies in that state.
     const isPipelineFull = this.#reader.unreadBytes > MAX_PIPELINED_BYTES;
@@ -257,10 +265,18 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
   write(chunks: readonly Uint8Array[], done?: () => void): void {
     const { socket } = this;
     if (socket.destroyed || socket.writableEnded) return;
+    const backlogBytes = chunks.reduce((sum, { length }) => sum + length, socket.writableLength);
+    const onWritten =
+      backlogBytes < MIN_TRACKED_BACKLOG_BYTES
+        ? done
+        : (): void => {
+            this.#updateCharge();
+            done?.();
+          };
     socket.cork();
     chunks.forEach((chunk, at) => {
       this.#writtenBytes += chunk.length;
-      socket.write(chunk, at === chunks.length - 1 ? done : undefined);
+      socket.write(chunk, at === chunks.length - 1 ? onWritten : undefined);
     });
     socket.uncork();
     this.#updateCharge();
@@ -303,8 +319,9 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     // Headers count as long-lived memory, because a watch holds them for as long as it runs.
     this.#account.setLongLivedBytes(this.#reader.headMemoryBytes);
     const unreadBytes = this.#pendingInput.length + this.#reader.bufferBytes;
-    const heldBytes = this.socket.writableLength + unreadBytes;
-    this.#account.charge(heldBytes - this.#account.chargedBytes);
+    const unsentBytes = this.socket.writableLength;
+    this.#account.charge(unsentBytes + unreadBytes - this.#account.chargedBytes);
+    this.#account.countUnsent(unsentBytes - this.#account.unsentBytes);
   }
 
   /**
@@ -320,6 +337,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     this.#exchange = null;
     // The new owner of the socket still refers to the request, so its headers stay charged.
     this.#account.charge(-this.#account.chargedBytes);
+    this.#account.countUnsent(-this.#account.unsentBytes);
     this.#account.setLongLivedBytes(this.#reader.headMemoryBytes);
     socket.once("close", () => this.#account.close());
     this.#owner.onClosed(this);

@@ -241,8 +241,11 @@ export class JsonMessagePrinter {
     this.#neededBytes = 0;
     while (this.#frames.length > 0 && this.#neededBytes === 0) this.#step(r);
     this.#offset += r.at;
-    this.#rest = [copyOf(bytes, r.at)];
-    this.#restBytes = bytes.length - r.at;
+    const rest = copyOf(bytes, r.at);
+    this.#rest = [rest];
+    this.#restBytes = rest.length;
+    // Let go of the chunk, because thousands of printers may each have had a large value.
+    r.reset(rest, 0, 0);
     const text = this.#text;
     this.#text = "";
     return text;
