@@ -38,7 +38,7 @@ const COMPACTION_PAGE_RATIO = 1 / 8;
 export const UNSENT_OUTPUT_RATIO: number = 1 / 2;
 export const SOCKET_BUFFER_RATIO: number = 1 / 2;
 
-export interface MemoryShare {
+interface MemoryShare {
   readonly holds: string;
   readonly whenFull: string;
   /** The share that also counts these bytes. They are then not added to the total. */
@@ -146,7 +146,7 @@ export const MEMORY_SHARES: Readonly<Record<ShareName, MemoryShare>> = {
 };
 
 /** The size of each share in bytes, and their `total`. */
-export type MemoryPlan = Readonly<Record<ShareName | "total", number>>;
+type MemoryPlan = Readonly<Record<ShareName | "total", number>>;
 
 /** Returns the shares of a member with `limitBytes` of memory. Default: unlimited. */
 export function memoryPlan(limitBytes: number = Number.POSITIVE_INFINITY): MemoryPlan {
