@@ -40,7 +40,7 @@ const SLOW_FILES =
  * simulated clusters in few batches, because optimizing the server takes seconds in every process.
  */
 const BATCHES = [
-  /^(test\/simulation|src\/(api|server|cmd))\//,
+  /^(test\/simulation|src\/(additions|api|server|cmd))\//,
   /^(packages|src\/(net|io|client|proxy|daemon|cli|console))\//,
   /^(?!test\/(integration|compat)\/)/,
   // As one batch, these would come close to the timeout.

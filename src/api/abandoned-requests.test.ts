@@ -12,7 +12,7 @@ test("a write or membership change that waits for a leader is dropped if its cli
   for (const other of [2n, 3n]) cluster.world.machine(other).pause(4000);
   assert.ok(cluster.until(() => !member.status.hasLeader));
   const put = (key: string) => api.call(Paths.KV.Put, encodePutRequest({ key: Buffer.from(key) }));
-  const { id, peerUrls } = member.members.find(member.id)!;
+  const { id, peerUrls } = member.state.members.find(member.id)!;
   const update = encodeMemberUpdateRequest({ id, peerURLs: [...peerUrls, "http://other:2380"] });
   put("abandoned").isCanceled = true;
   api.call(Paths.Cluster.MemberUpdate, update).isCanceled = true;
@@ -20,5 +20,5 @@ test("a write or membership change that waits for a leader is dropped if its cli
   cluster.world.runFor(7000);
   assert.ok(awaited.response !== undefined, awaited.error?.message);
   assert.equal(cluster.read(member, "abandoned"), undefined);
-  assert.deepEqual(member.members.find(id)!.peerUrls, peerUrls);
+  assert.deepEqual(member.state.members.find(id)!.peerUrls, peerUrls);
 });

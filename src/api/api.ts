@@ -9,17 +9,12 @@ import { readWatchLead } from "../server/bootstrap/restored.ts";
 import { hashKv } from "../server/integrity/hash-kv.ts";
 import type { Member } from "../server/member/member.ts";
 import { RequestField } from "../wire/internal-raft-request.ts";
-import { policyOf } from "../wire/method-policy.ts";
+import { HeaderTemplate } from "../wire/kv-responses.ts";
 import { withRequestLoans } from "../wire/request-loans.ts";
-import type { Caller, Method, MethodTable } from "../wire/rpc.ts";
-import { adminMethods } from "./admin.ts";
+import type { Method, MethodTable } from "../wire/rpc.ts";
 import { authMethods } from "./auth/auth-service.ts";
-import { logoutMethod } from "./auth/logout.ts";
-import { backupMethod } from "./backup.ts";
-import { changesMethod } from "./changes.ts";
 import { clusterMethods } from "./cluster.ts";
 import { ResponseHeaders, type ServiceContext } from "./common/context.ts";
-import { diagnosticsMethods } from "./diagnostics.ts";
 import { healthMethods } from "./grpc-health.ts";
 import { Guard } from "./guard.ts";
 import { HealthChecks } from "./http/health-checks.ts";
@@ -29,8 +24,6 @@ import { leaseMethods } from "./leases/lease.ts";
 import { electionMethods } from "./locks/election.ts";
 import { type LockBackend, LockQueue, lockMethods } from "./locks/lock-queue.ts";
 import { maintenanceMethods } from "./maintenance.ts";
-import { rangeChecksumMethod } from "./range-checksum.ts";
-import { throttleMethods } from "./throttles.ts";
 import { watchMethods } from "./watches/watch.ts";
 
 export class Api {
@@ -38,9 +31,18 @@ export class Api {
   readonly health: HealthChecks;
   readonly guard: Guard;
 
-  /** `budget` limits the memory that is held on behalf of clients. */
-  constructor(member: Member, log: Logger, budget: RequestBudget) {
-    const { clock, tasks, options, status, reads, admission, diskHealth } = member;
+  /**
+   * @param budget limits the memory that is held on behalf of clients
+   * @param addedMethods the methods that are not etcd's
+   */
+  constructor(
+    member: Member,
+    log: Logger,
+    budget: RequestBudget,
+    addedMethods: [string, Method][],
+  ) {
+    const { clock, tasks, options, status, diskHealth } = member;
+    const { reads } = member.replication;
     this.health = new HealthChecks({ status, reads, diskHealth }, log);
     this.guard = new Guard({
       clock,
@@ -49,52 +51,36 @@ export class Api {
       options,
       status,
       reads,
-      admission,
+      admission: member.admission.chain,
       budget,
     });
     this.methods = new KeyedMap(
-      serviceMethods(member, budget).map(([path, method]) => {
-        const counted = policyOf(path).isAdminRead ? countAsRead(member, method) : method;
-        return [path, withRequestLoans(this.guard.wrap(path, counted))];
-      }),
+      [...serviceMethods(member, budget), ...addedMethods].map(([path, method]) => [
+        path,
+        withRequestLoans(this.guard.wrap(path, method)),
+      ]),
     );
   }
 }
 
-/** Attributes each call to its client, for `etcdctl top`. */
-function countAsRead({ usage, auth }: Member, method: Method): Method {
-  const counted = <Call extends Caller>(call: Call): Call => {
-    usage.clients.beginRead(call.clientInfo, auth.authInfoOf(call).username);
-    return call;
-  };
-  switch (method.kind) {
-    case "unary":
-      return {
-        kind: "unary",
-        handle: (call, ...request) => method.handle(counted(call), ...request),
-      };
-    case "server-stream":
-      return {
-        kind: "server-stream",
-        handle: (call, ...request) => method.handle(counted(call), ...request),
-      };
-    case "bidi-stream":
-      return { kind: "bidi-stream", open: (call) => method.open(counted(call)) };
-  }
+export function serviceContext(member: Member): ServiceContext {
+  const { clock, log, options, mvcc, clusterId, id, status } = member;
+  const headers = new ResponseHeaders(new HeaderTemplate(clusterId, id), status);
+  return { clock, log, options, mvcc, headers };
 }
 
 function serviceMethods(member: Member, budget: RequestBudget): [string, Method][] {
-  const { clock, log, options, mvcc, state, backend, status, reads, admission, auth } = member;
-  const { membership, promotion, reauthorizer, nextLeaseId } = member;
-  const headers = new ResponseHeaders(member.headerTemplate, status);
-  const context: ServiceContext = { clock, log, options, mvcc, headers };
-
-  const { activity, clients } = member.usage;
+  const { state, backend, status, auth, leases, maintenance } = member;
+  const { reads, time } = member.replication;
+  const { chain: admission, memory } = member.admission;
+  const { membership, promotion, leadership, peerStatus } = member.cluster;
+  const { activity, clients } = member.recorders;
+  const context = serviceContext(member);
 
   const kv = new KvService({
     ...context,
     metrics: member.metrics,
-    slowRequests: new SlowRequests(context, member.cachedTime, activity),
+    slowRequests: new SlowRequests(context, time, activity),
     reads,
     admission,
     authorizeRead: (call, field, bytes, start, end) => {
@@ -103,24 +89,24 @@ function serviceMethods(member: Member, budget: RequestBudget): [string, Method]
     },
     clients,
     activity,
-    recordRead: (revision) => member.maintenance.needs.recordRead(revision),
-    mayHaveEtcdPeer: () => member.peerStatus.mayHaveEtcdPeer,
+    recordRead: (revision) => maintenance.scheduler.needs.recordRead(revision),
+    mayHaveEtcdPeer: () => peerStatus.mayHaveEtcdPeer,
     leaseExists: state.leases.exists,
     learnerRejection: () => status.learnerRejection,
-    awaitCompaction: (done) => member.compactor.awaitDurable(done),
+    awaitCompaction: (done) => maintenance.compactor.awaitDurable(done),
   });
   const lockBackend: LockBackend = {
     ...context,
     reads,
     admission,
     auth,
-    nextLeaseId,
+    nextLeaseId: leases.nextId,
     tasks: member.tasks,
     listen: (from, to, listener) => member.watch.listen(from, to, listener),
     deleteAsRoot: (request, waiter) =>
       admission.writeInternal(RequestField.DeleteRange, request, waiter, auth.systemUser),
   };
-  const locks = new LockQueue(lockBackend, reauthorizer);
+  const locks = new LockQueue(lockBackend, auth.reauthorizer);
 
   return [
     ...kv.methods,
@@ -132,11 +118,11 @@ function serviceMethods(member: Member, budget: RequestBudget): [string, Method]
         permissions: state.permissions,
         watch: member.watch,
         watchScheduler: member.watchScheduler,
-        memory: member.memory,
+        memory,
         maxWatchLead: () => readWatchLead(member.backend),
         activity,
       },
-      reauthorizer,
+      auth.reauthorizer,
     ),
     ...leaseMethods({
       ...context,
@@ -144,10 +130,10 @@ function serviceMethods(member: Member, budget: RequestBudget): [string, Method]
       admission,
       auth,
       leases: state.leases,
-      leaseClock: member.leaseClock,
-      leaseRecords: member.leaseRecords,
-      leaseForwarding: member.leaseForwarding,
-      nextLeaseId,
+      leaseClock: leases.clock,
+      leaseRecords: leases.records,
+      leaseForwarding: leases.forwarding,
+      nextLeaseId: leases.nextId,
     }),
     ...lockMethods(lockBackend, locks),
     ...electionMethods(lockBackend, locks),
@@ -160,13 +146,13 @@ function serviceMethods(member: Member, budget: RequestBudget): [string, Method]
       state,
       backend,
       tasks: member.tasks,
-      defragmenter: member.defragmenter,
+      defragmenter: maintenance.defragmenter,
       isLeader: () => status.raftStatus().lead === member.id,
-      moveLeader: (to, done) => member.leadership.move(to, done),
+      moveLeader: (to, done) => leadership.move(to, done),
       hashKv: (revision, pacing) => hashKv(member, revision, pacing),
     }),
     ...clusterMethods({
-      headers,
+      headers: context.headers,
       reads,
       members: state.members,
       add: (urls, isLearner, done, call) => membership.add(urls, isLearner, done, call),
@@ -175,30 +161,7 @@ function serviceMethods(member: Member, budget: RequestBudget): [string, Method]
       promote: (id, done, token) => promotion.promote(id, done, token),
       promotionNeedsToken: () => auth.isEnabled && status.raftStatus().lead !== member.id,
     }),
-    ...adminMethods({
-      ...context,
-      reads,
-      auth,
-      state,
-      backend,
-      usage: member.usage,
-      health: member.health,
-      autoMaintenance: member.maintenance.auto,
-      prefixQuotas: member.prefixQuotas,
-      canAuthenticate: () => !status.isJoining && !status.isQuarantined,
-    }),
-    rangeChecksumMethod({ ...context, reads, auth, backend, activity, tasks: member.tasks }),
-    changesMethod({ ...context, reads, auth, usage: member.usage }),
-    backupMethod({ ...context, backups: member.backups, tasks: member.tasks }),
-    ...diagnosticsMethods(context, member.diagnostics),
-    ...throttleMethods({
-      ...context,
-      reads,
-      admission,
-      throttles: member.throttles,
-    }),
     ...authMethods({ ...context, reads, auth, admission, budget, authStore: state.authStore }),
-    logoutMethod(context, auth),
     ...healthMethods(status, member.diskHealth),
   ];
 }

@@ -3,6 +3,7 @@ import { test } from "node:test";
 import { startSingleMember } from "../../test/simulation/test-cluster.ts";
 import { FakeUnary } from "../../test/support/fake-call.ts";
 import { ManualClock } from "../../test/support/manual-clock.ts";
+import { ClientTable } from "../additions/usage/client-table.ts";
 import { silentLogger } from "../base/log.ts";
 import type { CallerLimits } from "../config/flags.ts";
 import { SharedBudget } from "../io/shared-budget.ts";
@@ -11,7 +12,6 @@ import { GrpcMetrics } from "../net/grpc/metrics.ts";
 import { ignoreBody } from "../net/http1/exchange.ts";
 import { Admission } from "../server/admission/admission.ts";
 import { RateLimiter } from "../server/admission/rate-limiter.ts";
-import { ClientTable } from "../server/usage/client-table.ts";
 import { decodeWritersResponse } from "../wire/generated/messages/quorate.ts";
 import { encodePutRequest, encodeRangeRequest } from "../wire/generated/messages/rpc-kv.ts";
 import { encodeTxnRequest } from "../wire/generated/messages/rpc-txn.ts";
@@ -140,7 +140,7 @@ test("of the requests that a limit rejects, only writes count as rejected writes
   assert.equal(rejectedAfter(Paths.KV.Put, encodePutRequest({ key })), 1);
   const update = encodeTxnRequest({ compare, success: [get], failure: [put] });
   assert.equal(rejectedAfter(Paths.KV.Txn, update), 2);
-  assert.equal(served.member.usage.clients.rejectedWrites, 2);
+  assert.equal(served.member.additions.usage.clients.rejectedWrites, 2);
 });
 
 test("JSON gateway requests share their connection's limit, even with different user agents", () => {

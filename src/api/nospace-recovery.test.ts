@@ -44,7 +44,7 @@ function compactAsAutoMaintenance(
   };
   const settle = ({ error }: { error: RpcError | null }): void => end(error);
   const waiter = { settle, fail: end };
-  member.admission.writeInternal(RequestField.Compaction, body, waiter);
+  member.admission.chain.writeInternal(RequestField.Compaction, body, waiter);
   assert.ok(world.runUntil(() => isDone, 60_000));
 }
 

@@ -43,3 +43,11 @@ export const THRESHOLDS = {
   /** Fewer failures are not reported, because a ratio means little on an idle cluster. */
   failedRequestsMinCount: 10,
 } as const;
+
+/** A link or peer is considered down after this time without a response. */
+export const SILENCE_LIMIT_MS = 5000;
+
+/** Reports whether a value of `Waits` is long enough to be a symptom. */
+export function isLongWait(durationMs: number): boolean {
+  return durationMs > 1000 * THRESHOLDS.maxWaitSeconds;
+}

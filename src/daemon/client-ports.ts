@@ -10,6 +10,11 @@
 
 import type { X509Certificate } from "node:crypto";
 import type { TLSSocket } from "node:tls";
+import { adminApi } from "../additions/admin-api.ts";
+import { isS3Location } from "../additions/backup/backup-store.ts";
+import type { ProcessStats } from "../additions/health/resources.ts";
+import type { FullMember } from "../additions/member.ts";
+import { additionMetrics } from "../additions/metrics.ts";
 import { Api } from "../api/api.ts";
 import { Audit, withAudit } from "../api/audit.ts";
 import {
@@ -43,13 +48,10 @@ import type { ExpiryMonitor } from "../net/tls/expiry-monitor.ts";
 import type { HandshakeQueue } from "../net/tls/handshake-queue.ts";
 import { NOT_JOINED_ERROR } from "../server/admission/admission.ts";
 import type { Lockouts } from "../server/auth/lockouts.ts";
-import { isS3Location } from "../server/backup/backup-store.ts";
+import { identify } from "../server/client-identity.ts";
 import type { DiskHealthSubsystem } from "../server/disk/subsystem.ts";
-import type { ProcessStats } from "../server/health/resources.ts";
-import type { Member } from "../server/member/member.ts";
 import type { MemberStatus } from "../server/member/status.ts";
 import { GRPC_OVERHEAD_BYTES } from "../server/options.ts";
-import { identify } from "../server/usage/client-identity.ts";
 import type { ClientSelector, RestartRisk } from "../wire/generated/messages/quorate.ts";
 import type { ClientInfo } from "../wire/rpc.ts";
 import {
@@ -190,10 +192,10 @@ export class ClientPorts {
   }
 
   /** Attaches the member to the ports. `profiles` serves /debug/pprof/. */
-  open(member: Member, profiles: HttpHandler | undefined, tracing: Tracing | undefined): void {
+  open(member: FullMember, profiles: HttpHandler | undefined, tracing: Tracing | undefined): void {
     const { loaded, peerMetrics, clock } = this.#deps;
     const { config } = loaded;
-    const api = new Api(member, loaded.log, this.bufferBudget);
+    const api = new Api(member, loaded.log, this.bufferBudget, adminApi(member));
     const serverInfo = { runtimeVersion: goVersionText(), featureGates: featureGateStates(config) };
     const limitReports = new LimitReports({ clock, log: loaded.log });
     const grpcMetrics = new GrpcMetrics(api.methods, {
@@ -203,10 +205,11 @@ export class ClientPorts {
     });
     pushAll(this.#metrics, [
       ...memberMetrics({ member, health: api.health, guard: api.guard, serverInfo }),
+      ...additionMetrics(member),
       ...memoryMetrics(member.mvcc, this.bufferBudget),
       ...peerNetworkMetrics(peerMetrics),
       ...grpcServerMetrics(grpcMetrics),
-      ...clientLimitMetrics(member.rateLimiter),
+      ...clientLimitMetrics(member.admission.rateLimiter),
     ]);
     const includeNames = config.metricsShowNames;
     this.#metricsPortHandler = metricsHttpHandler(clock, api.health, this.#metrics, includeNames);
@@ -251,11 +254,11 @@ export class ClientPorts {
       repeat(member, { name: "audit log", periodMs: AUDIT_CHECK_INTERVAL_MS }, check);
     }
     this.#status = member.status;
-    this.#lockouts = member.lockouts;
+    this.#lockouts = member.auth.lockouts;
     member.status.isJoining = true;
     this.#statusTimer = clock.after(STATUS_DELAY_MS, () => {
       // A member that joins an existing cluster has no member list until the leader replicates it.
-      if (member.members.find(member.id) !== undefined)
+      if (member.state.members.find(member.id) !== undefined)
         this.#startServers?.(STATUS_REQUEST_PATTERN);
     });
   }

@@ -4,11 +4,11 @@
 import { statSync } from "node:fs";
 import { join } from "node:path";
 import { isDeepStrictEqual } from "node:util";
+import { EVICTED_NAME } from "../additions/auto-join/evicted-data.ts";
 import { quote } from "../cli/go-text.ts";
 import type { EtcdConfig } from "../config/flags.ts";
 import type { Disk } from "../io/io.ts";
 import type { PeerTls } from "../net/peer/peer-tls.ts";
-import { EVICTED_NAME } from "../server/auto-join/evicted-data.ts";
 import { localRecordsOf, OLD_DATA_NAME } from "../storage/data-dir.ts";
 import { Records } from "../storage/local-record-table.ts";
 import type { ProcessLogger } from "./telemetry/logger.ts";

@@ -2,6 +2,7 @@
 // member's configuration, but uses only --initial-cluster and the peer credentials. It opens no
 // port and no data directory, so it runs beside a member or on another host.
 
+import { ClusterInit, type InitOutcome } from "../additions/auto-join/init.ts";
 import { silentLogger } from "../base/log.ts";
 import { ParseError, parseDuration } from "../cli/go-text.ts";
 import { environmentName } from "../config/flag.ts";
@@ -12,7 +13,6 @@ import { SystemClock } from "../io/system-clock.ts";
 import { isProgrammingError, race, toPromise, waitFor } from "../io/task.ts";
 import { PeerTls } from "../net/peer/peer-tls.ts";
 import { PeerTransport } from "../net/peer/transport.ts";
-import { ClusterInit, type InitOutcome } from "../server/auto-join/init.ts";
 import { idText } from "../state/members.ts";
 import { takeFlag } from "./config/command-line.ts";
 import { localAddress } from "./config/port-tls.ts";

@@ -14,9 +14,9 @@ import type { Clock, Disk, Network } from "../io/io.ts";
 import { toPromise } from "../io/task.ts";
 import { lookupHost } from "../net/resolver.ts";
 import type { Listener } from "../net/server/listener.ts";
-import { initialMembers } from "../server/bootstrap/boot.ts";
 import { forceNewCluster } from "../server/bootstrap/force-new-cluster.ts";
 import { checkNotBootstrapped, joinCluster } from "../server/bootstrap/join.ts";
+import { initialMembers } from "../server/cluster/identity.ts";
 import type { JoinedCluster } from "../server/options.ts";
 import {
   type ClusterUrls,

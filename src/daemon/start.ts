@@ -6,6 +6,8 @@
 //     ─► on a signal: close ports, drain calls, stop Raft, commit the database
 
 import { readdir } from "node:fs";
+import { needsStaging } from "../additions/backup/backup-store.ts";
+import { type FullMember, type FullMemberDeps, openFullMember } from "../additions/member.ts";
 import { UnusableDataError } from "../base/unusable-data-error.ts";
 import { gateEnabled } from "../config/feature-gates.ts";
 import { urlTexts } from "../config/urls.ts";
@@ -18,9 +20,6 @@ import { toPromise } from "../io/task.ts";
 import { PeerTransport } from "../net/peer/transport.ts";
 import { ExpiryMonitor } from "../net/tls/expiry-monitor.ts";
 import { HandshakeQueue } from "../net/tls/handshake-queue.ts";
-import { needsStaging } from "../server/backup/backup-store.ts";
-import { type OpenMemberDeps, openMember } from "../server/bootstrap/open-member.ts";
-import type { Member } from "../server/member/member.ts";
 import { idText } from "../state/members.ts";
 import { memberPaths } from "../storage/data-dir.ts";
 import type { HttpHandler } from "../wire/rpc.ts";
@@ -120,10 +119,10 @@ export class RunningMember {
   readonly #ports: Ports;
   readonly #clock: Clock;
   readonly #clientPorts: ClientPorts;
-  readonly #deps: OpenMemberDeps;
+  readonly #deps: FullMemberDeps;
   readonly #host: Host;
   readonly #backupStore: WorkerStore | undefined;
-  #member: Member | undefined;
+  #member: FullMember | undefined;
   #pprofHandler: HttpHandler | undefined;
   #tracing: Tracing | undefined;
   #lockedFile: LockedFile | undefined;
@@ -210,8 +209,9 @@ export class RunningMember {
       const { Tracing } = await import("./telemetry/tracing.ts");
       this.#tracing = new Tracing(config.tracing, process.env, log);
     }
-    this.#member = await toPromise(openMember(this.#deps));
-    this.#host.onOpened?.(this.#member.recordExit);
+    this.#member = await toPromise(openFullMember(this.#deps));
+    const { lifecycle } = this.#member.additions;
+    this.#host.onOpened?.((error) => lifecycle.exiting(error));
     if (config.memoryMlock && !this.#member.status.isQuarantined)
       await this.#lockDatabase(memberPaths(this.#deps.options).database);
   }
@@ -255,7 +255,7 @@ export class RunningMember {
     const { config, memberInitialized } = this.#loaded;
     if (!memberInitialized || !gateEnabled(config.featureGates, "InitialCorruptCheck")) return;
     if (this.#member!.status.isQuarantined) return;
-    await toPromise(this.#member!.corruption.checkAtStart());
+    await toPromise(this.#member!.integrity.corruption.checkAtStart());
   }
 
   /**

@@ -8,6 +8,7 @@
 
 import { accessSync, constants, existsSync, readdirSync, statSync } from "node:fs";
 import { dirname, join, resolve } from "node:path";
+import { isS3Location } from "../additions/backup/backup-store.ts";
 import { fileErrorText, systemErrorText } from "../base/file-error.ts";
 import { maxOf } from "../base/lists.ts";
 import type { Fields, Level } from "../base/log.ts";
@@ -29,7 +30,6 @@ import { tlsErrorText } from "../net/tls/tls-error-text.ts";
 import { trialHandshake } from "../net/tls/trial-handshake.ts";
 import { namesakesOf, rivalsOf } from "../net/tls/trust-store.ts";
 import { MISSING_LEGACY_ACCESS } from "../server/auth/legacy-access.ts";
-import { isS3Location } from "../server/backup/backup-store.ts";
 import { FULL_STOP_ADVICE } from "../server/cluster/version-monitor.ts";
 import { V2DataError } from "../server/snapshots/v2-data.ts";
 import { memberPaths } from "../storage/data-dir.ts";

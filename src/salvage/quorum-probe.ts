@@ -1,11 +1,11 @@
 // Finds out, without a running member, whether the other members of a cluster have a quorum. It
 // uses only requests that etcd's peer port serves too, and that need no user's credentials.
 
+import { NO_DATA_TEXT } from "../additions/auto-join/protocol.ts";
 import type { Network, PeerResponse } from "../io/io.ts";
 import { PeerError } from "../io/peer-error.ts";
 import { all, attempt, type Task } from "../io/task.ts";
 import { quorumOf } from "../raft/quorum.ts";
-import { NO_DATA_TEXT } from "../server/auto-join/protocol.ts";
 import { confChangeOf } from "../server/conf-change.ts";
 import { errorTextOf, queryPeer } from "../server/peer-http.ts";
 import { unlessDamaged } from "../server/repair/inspect/damaged-reads.ts";

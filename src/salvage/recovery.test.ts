@@ -115,7 +115,7 @@ test("users that fail their checksum do not authorize denied requests", async ()
     [RequestField.AuthUserGrantRole, encodeAuthUserGrantRoleRequest({ user: "ann", role: "root" })],
   ] as const) {
     let error: unknown;
-    admission.writeInternal(
+    admission.chain.writeInternal(
       field,
       request,
       { settle: (outcome) => (error = outcome.error), fail() {} },
@@ -145,7 +145,7 @@ test("a request with a revoked token is not repeated in place of a lost record",
     const request = encodePutRequest({ key: Buffer.from(key), value: Buffer.from("value") });
     let isSettled = false;
     const waiter = { settle: () => (isSettled = true), fail() {} };
-    admission.writeInternal(RequestField.Put, request, waiter, {
+    admission.chain.writeInternal(RequestField.Put, request, waiter, {
       ...auth.systemUser,
       authRevision,
     });
@@ -176,7 +176,10 @@ test("without the users, only root's writes are repeated, and the others are lis
       key: Buffer.from(`by-${username}`),
       value: Buffer.from("value"),
     });
-    admission.writeInternal(RequestField.Put, request, waiter, { ...auth.systemUser, username });
+    admission.chain.writeInternal(RequestField.Put, request, waiter, {
+      ...auth.systemUser,
+      username,
+    });
     assert.ok(cluster.until(() => isSettled));
   }
   assert.equal(cluster.read(cluster.member(1), "by-eve"), undefined);
@@ -385,7 +388,7 @@ test("users that no request confirms are not replayed into a lost database, and 
   const cluster = TestCluster.started({ size: 1 });
   const { admission } = cluster.member(1);
   const request = encodeAuthRoleAddRequest({ name: "role" });
-  admission.writeInternal(RequestField.AuthRoleAdd, request, { settle() {}, fail() {} });
+  admission.chain.writeInternal(RequestField.AuthRoleAdd, request, { settle() {}, fail() {} });
   writeTwice(cluster, "k", 2);
   cluster.diskOf(1).remove(DATABASE);
   const text = reportText((await runRecover(cluster, 1)).report, "", 10);

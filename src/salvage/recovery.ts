@@ -17,15 +17,15 @@
 //
 // The cluster keeps its ID, so the old members are told that they were removed, and exit.
 
+import { EvictedData } from "../additions/auto-join/evicted-data.ts";
+import { catchError } from "../additions/backup/backup-store.ts";
+import { saveSnapshot } from "../additions/backup/replayer.ts";
 import { assert } from "../base/assert.ts";
 import { countOf, listOf } from "../base/english.ts";
 import { ETCD_VERSION } from "../base/etcd-version.ts";
 import { silentLogger } from "../base/log.ts";
 import { type File, removeQuietly } from "../io/io.ts";
 import { finish, runInSlices, type Task } from "../io/task.ts";
-import { EvictedData } from "../server/auto-join/evicted-data.ts";
-import { catchError } from "../server/backup/backup-store.ts";
-import { saveSnapshot } from "../server/backup/replayer.ts";
 import { settleForced } from "../server/bootstrap/directory-facts.ts";
 import { BUMPED_WATCH_LEAD } from "../server/bootstrap/restored.ts";
 import { clusterIdOf, memberIdOf } from "../server/cluster/identity.ts";

@@ -1,6 +1,6 @@
 // Runs the state machine outside a member, on a scratch copy of a database. Point-in-time recovery
-// (backup/replayer.ts) and `etcdutl recover` (salvage/) apply their log entries here, with the same
-// code as a member.
+// (additions/backup/replayer.ts) and `etcdutl recover` (salvage/) apply their log entries here,
+// with the same code as a member.
 
 import { ETCD_VERSION } from "../base/etcd-version.ts";
 import { silentLogger } from "../base/log.ts";

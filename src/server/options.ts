@@ -47,7 +47,7 @@ export interface BackupOptions {
    * The public keys with which backups are encrypted in the "age" format. Default: no encryption.
    */
   readonly ageRecipients?: readonly string[];
-  /** Overrides `CHECK_INTERVAL_MS` (backup/backup-store.ts), for short simulations. */
+  /** Overrides `CHECK_INTERVAL_MS` (additions/backup/backup-store.ts), for short simulations. */
   readonly checkIntervalMs?: number;
 }
 
@@ -116,7 +116,7 @@ export interface MemberOptions extends MemberFlagOptions, TestOptions {
   readonly initialCluster: ReadonlyMap<string, readonly string[]>;
   /** Set on the first start of a member that was added to an existing cluster. */
   readonly joined?: JoinedCluster | undefined;
-  /** Default: off. Requires that the member is created with `openMember`. */
+  /** Default: off. */
   readonly autoJoin?: AutoJoinOptions | undefined;
   /**
    * The commit interval for backend batches that have only a few small changes. Default:

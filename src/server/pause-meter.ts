@@ -4,7 +4,8 @@
 // the pause, or it would blame them for it.
 //
 // Ticks continue in quarantine. They miss a pause that fits between two of them, so
-// health/starvation-meter.ts also samples at random times to measure a shortage of CPU time.
+// additions/health/starvation-meter.ts also samples at random times to measure a shortage of CPU
+// time.
 
 import { Fifo } from "../base/fifo.ts";
 import type { Clock } from "../io/io.ts";

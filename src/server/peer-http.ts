@@ -13,6 +13,9 @@ import {
   parseWithIds,
 } from "../state/members.ts";
 
+/** The paths of auto-join's protocol (additions/auto-join/protocol.ts). */
+export const JOIN_PREFIX = "/quorate/join/";
+
 interface PeerQuery<Result> {
   readonly network: Pick<Network, "request">;
   readonly urls: readonly string[];
@@ -119,22 +122,3 @@ export function fetchPeerMembers(
   };
   return queryPeer({ ...query, request: { method: "GET", path: "/members", timeoutMs }, read });
 }
-
-// A network without peers, for tools and tests.
-
-export const NO_NETWORK: Network = {
-  listen() {},
-  addPeer() {},
-  updatePeer() {},
-  removePeer() {},
-  send() {},
-  sendSnapshot(_, database, done) {
-    database.close();
-    done(/* isOk */ false);
-  },
-  request(url, _, done) {
-    done(new PeerError("local", `this member runs without a network and cannot reach ${url}`));
-  },
-  activeSinceMs: () => undefined,
-  close() {},
-};

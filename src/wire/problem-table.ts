@@ -50,7 +50,7 @@ interface ProblemType {
   /** The first one is the default. */
   readonly severities: readonly [Severity, ...Severity[]];
   readonly runbook: Runbook | "";
-  /** The problems that this one replaces; see server/health/root-causes.ts. */
+  /** The problems that this one replaces; see additions/health/root-causes.ts. */
   readonly explains: readonly ProblemCode[];
 }
 

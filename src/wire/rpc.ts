@@ -35,12 +35,12 @@ export class ClientInfo {
   /** The `user-agent` of the first request. */
   agent: string;
   /**
-   * Cache the rows of the latest write and the latest read in server/usage/client-table.ts. They
+   * Cache the rows of the latest write and the latest read in additions/usage/client-table.ts. They
    * are the same row, unless the requests came from different users.
    */
   lastWriteRow: object | null = null;
   lastReadRow: object | null = null;
-  /** Caches the result of `identifyCaller` in server/usage/client-identity.ts. */
+  /** Caches the result of `identifyCaller` in server/client-identity.ts. */
   identity: object | null = null;
   /**
    * The instance that represents the whole connection. Use it as the key for per-connection state.

@@ -167,7 +167,8 @@ async function startUp(disk: Disk, directories: DataDirOptions): Promise<string>
     return "started";
   }
   assert.ok(booted instanceof UnusableDataError, booted);
-  const result = await toPromise(attempt(repairAtStartup(deps, booted)));
+  const repair = repairAtStartup({ ...deps, markOnceReplaceable: undefined }, booted);
+  const result = await toPromise(attempt(repair));
   if (!(result instanceof Error)) return "reset WAL";
   assert.ok(result instanceof UnusableDataError, result);
   return result.remedy!;

@@ -15,15 +15,15 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
-import { Client } from "../../src/client/rpc/client.ts";
-import { openDestination } from "../../src/daemon/backup/destination.ts";
-import { withArchivedRange } from "../../src/daemon/backup/read-range.ts";
 import {
   listSegments,
   readCatalog,
   type Segment,
-} from "../../src/server/backup/archive-catalog.ts";
-import { covers } from "../../src/server/backup/archive-layout.ts";
+} from "../../src/additions/backup/archive-catalog.ts";
+import { covers } from "../../src/additions/backup/archive-layout.ts";
+import { Client } from "../../src/client/rpc/client.ts";
+import { openDestination } from "../../src/daemon/backup/destination.ts";
+import { withArchivedRange } from "../../src/daemon/backup/read-range.ts";
 import { stockPrograms } from "../compat/stock-etcd.ts";
 import {
   BARE_ENVIRONMENT,

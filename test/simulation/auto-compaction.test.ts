@@ -224,7 +224,7 @@ function runMember(setting: AutoCompaction | undefined, putsPerMinute: number, m
   for (let minute = 0; minute < minutes; minute++) {
     for (let put = 0; put < putsPerMinute; put++) {
       const body = encodePutRequest({ key: Buffer.from(`k${put % 7}`), value: Buffer.of(1) });
-      running.admission.writeInternal(RequestField.Put, body, waiter);
+      running.admission.chain.writeInternal(RequestField.Put, body, waiter);
     }
     world.runFor(MINUTE_MS);
   }

@@ -38,7 +38,7 @@ function compact(cluster: TestCluster): void {
   const leader = cluster.leader!;
   const body = encodeCompactionRequest({ revision: leader.mvcc.currentRevision });
   let isAcknowledged = false;
-  leader.admission.writeInternal(RequestField.Compaction, body, {
+  leader.admission.chain.writeInternal(RequestField.Compaction, body, {
     settle: () => {
       isAcknowledged = true;
     },
@@ -51,7 +51,7 @@ function compact(cluster: TestCluster): void {
 function defragment(cluster: TestCluster, member: Member): number {
   const beganMs = cluster.world.nowMs;
   const results: (RpcError | null)[] = [];
-  member.defragmenter.request((error) => results.push(error));
+  member.maintenance.defragmenter.request((error) => results.push(error));
   assert.ok(cluster.until(() => results.length > 0));
   assert.deepEqual(results, [null]);
   return cluster.world.nowMs - beganMs;
@@ -87,7 +87,7 @@ test("maintenance neither aborts nor awaits a slow reader, and reclaims the olde
   const pin = pins.acquire(revision, { onRevoked: () => assert.fail("the reader was aborted") });
   compact(cluster);
   const results: (RpcError | null)[] = [];
-  member.compactor.awaitDurable((error) => results.push(error));
+  member.maintenance.compactor.awaitDurable((error) => results.push(error));
   cluster.world.runFor(3000);
   assert.deepEqual(results, [null]);
   assert.ok(defragment(cluster, member) < 3000);
@@ -105,7 +105,7 @@ test("a requested defragmentation fails while another process has the file open"
   const isOpenElsewhere = t.mock.method(SimFile.prototype, "isOpenElsewhere", () => true);
   compact(cluster);
   const results: (RpcError | null)[] = [];
-  member.defragmenter.request((error) => results.push(error));
+  member.maintenance.defragmenter.request((error) => results.push(error));
   cluster.world.runFor(3000);
   assert.match(String(results[0]?.message), /another process has .*\/db open/);
   assert.ok(member.backend.sizeBytes > SMALL_FILE_BYTES);
@@ -148,7 +148,7 @@ test("recovering from NOSPACE aborts only the readers that block the compaction"
     alarm: AlarmType.NOSPACE,
     memberID: member.id,
   });
-  member.admission.writeInternal(RequestField.Alarm, alarm, { settle() {}, fail() {} });
+  member.admission.chain.writeInternal(RequestField.Alarm, alarm, { settle() {}, fail() {} });
   const aborted: number[] = [];
   for (const revision of [2, currentRevision])
     pins.acquire(revision, { onRevoked: () => aborted.push(revision) });
@@ -167,7 +167,8 @@ test("a reader that cannot be aborted does not block a defragmentation forever",
 
 test("a shutdown fails a waiting defragmentation, and later ones", () => {
   const cluster = clusterWithHistory(1, {});
-  const { defragmenter, mvcc } = cluster.member(1);
+  const { defragmenter } = cluster.member(1).maintenance;
+  const { mvcc } = cluster.member(1);
   const results: (RpcError | null)[] = [];
   mvcc.pins.acquire(ALL_REVISIONS);
   cluster.checks.allow(SafetyRule.NoLeaks, "the test's pin must outlast the shutdown");
@@ -181,7 +182,7 @@ test("a shutdown fails a waiting defragmentation, and later ones", () => {
 test("the scrub finishes although defragmentations are more frequent than it takes", () => {
   const cluster = clusterWithHistory(1, {});
   const member = cluster.member(1);
-  const { scrubber } = member;
+  const { scrubber } = member.integrity;
   const { lastCompletedMs } = scrubber;
   scrubber.start();
   const untilMs = cluster.world.nowMs + 15_000;

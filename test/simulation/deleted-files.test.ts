@@ -66,7 +66,7 @@ test("a member whose directory was moved keeps serving", () => {
   cluster.diskOf(1).rename("/data", "/elsewhere");
   cluster.world.runFor(2 * NOTICED_WITHIN_MS);
   assert.ok(cluster.api(1).complete(Paths.KV.Put, PUT).response);
-  assert.ok(cluster.member(1).health.localReport().filesDeleted);
+  assert.ok(cluster.member(1).additions.local.report().filesDeleted);
 });
 
 test("after all files are deleted, watches end, and root can log in and save a snapshot", () => {

@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import type { FullMember } from "../../src/additions/member.ts";
 import { PeerError } from "../../src/io/peer-error.ts";
-import type { Member } from "../../src/server/member/member.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
 import { Errors } from "../../src/wire/errors.ts";
 import {
@@ -37,12 +37,12 @@ function shedCount({ running }: TestCluster): number {
 }
 
 /** Hangs the member's disk, and makes a single write so that it can notice. */
-function hang(cluster: TestCluster, member: Member): void {
+function hang(cluster: TestCluster, member: FullMember): void {
   cluster.diskOf(member).hang();
   cluster.put(cluster.leader!, "key", "value");
 }
 
-function slowDownDatabase(cluster: TestCluster, member: Member, databaseSyncMs: number): void {
+function slowDownDatabase(cluster: TestCluster, member: FullMember, databaseSyncMs: number): void {
   const disk = cluster.diskOf(member);
   const { syncMs } = disk;
   const countAndGetError = disk.countAndGetError.bind(disk);
@@ -76,7 +76,7 @@ for (const role of ["follower", "leader"]) {
     cluster.world.runFor(1500);
     assert.ok(!member.diskHealth.failsHealthChecks);
     assert.equal(shedCount(cluster), 1);
-    assert.equal(member.events.timesOf("disk-hang").length, 2);
+    assert.equal(member.additions.events.timesOf("disk-hang").length, 2);
   });
 }
 
@@ -125,7 +125,7 @@ test("a leader with a hung disk is replaced within two election timeouts, even a
   hang(cluster, leader!);
   cluster.writeFor(2250, followers[0]!);
   assert.ok(followers.some(({ status }) => status.isLeader));
-  assert.ok(!leader!.leaseClock.isPrimary);
+  assert.ok(!leader!.leases.clock.isPrimary);
 });
 
 for (const role of ["follower", "leader"]) {

@@ -74,7 +74,7 @@ test("a snapshot has the membership in the format that etcd 3.6 needs", () => {
   const { data, metadata } = received[0]!.snapshot!;
   assert.ok(metadata!.index > 0);
   const tree = new TextDecoder().decode(data);
-  for (const { id, name } of cluster.leader!.members.all()) {
+  for (const { id, name } of cluster.leader!.state.members.all()) {
     assert.ok(tree.includes(`/members/${id.toString(16)}`), `${name} is in ${tree}`);
   }
 });

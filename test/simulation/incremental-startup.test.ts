@@ -22,10 +22,10 @@ test("startup yields to the event loop while it reads a large WAL and database",
     settle: () => settled++,
     fail: () => assert.fail("a put failed"),
   };
-  assert.ok(world.runUntil(() => first.reads.isReady, LIMIT_MS));
+  assert.ok(world.runUntil(() => first.replication.reads.isReady, LIMIT_MS));
   for (let at = 0; at < PUTS; at++) {
     const body = encodePutRequest({ key: Buffer.from(`k${at}`), value: Buffer.alloc(VALUE_BYTES) });
-    first.admission.writeInternal(RequestField.Put, body, waiter);
+    first.admission.chain.writeInternal(RequestField.Put, body, waiter);
     if (at % 100 === 99) assert.ok(world.runUntil(() => settled === at + 1, LIMIT_MS));
   }
   const { options, log } = first;
@@ -40,7 +40,7 @@ test("startup yields to the event loop while it reads a large WAL and database",
   cluster.kill(1);
   const member = cluster.start(1);
   assert.equal(member.status.revision, revision);
-  assert.ok(world.runUntil(() => member.reads.isReady, LIMIT_MS));
+  assert.ok(world.runUntil(() => member.replication.reads.isReady, LIMIT_MS));
 });
 
 test("the freelist scan logs its remaining time, and moves to the background after 5 s", () => {

@@ -46,7 +46,7 @@ function followerDisks(cluster: TestCluster): SimDisk[] {
 
 function revoke(member: Member, id: bigint): void {
   const waiter = { settle() {}, fail: assert.ifError };
-  member.admission.writeInternal(
+  member.admission.chain.writeInternal(
     RequestField.LeaseRevoke,
     encodeLeaseRevokeRequest({ id }),
     waiter,
@@ -96,7 +96,7 @@ for (const fault of ["killed", "isolated"] as const) {
     if (fault === "killed") cluster.kill(cluster.numberOf(leader));
     else cluster.world.network.isolate(BigInt(cluster.numberOf(leader)));
     const renewals: number[][] = [];
-    while (!followers.some((member) => member.leaseClock.isPrimary)) {
+    while (!followers.some((member) => member.leases.clock.isPrimary)) {
       assert.ok(renewals.length < 200, "no leader was elected");
       if (renewals.length === 12) for (const disk of disks) disk.resume();
       for (const follower of followers) renewals.push(renew(cluster, follower, 1n));
@@ -120,7 +120,7 @@ test("a renewal that waits for a quorum does not also wait for apply", (t) => {
   const leader = cluster.leader!;
   const { disk } = cluster.world.machine(BigInt(cluster.numberOf(leader)));
   // This is what a leader sees after its process has been throttled for an election timeout.
-  const noQuorum = t.mock.method(leader.leaseClock, "hasRecentQuorum", () => false);
+  const noQuorum = t.mock.method(leader.leases.clock, "hasRecentQuorum", () => false);
   disk.hang();
   revoke(leader, 2n);
   assert.ok(cluster.until(() => leader.status.commitIndex > leader.status.appliedIndex));
@@ -144,7 +144,7 @@ test("a leader renews nothing once it has not heard from a quorum for an electio
   cluster.world.machine(machineId).disk.hang();
   cluster.put(leader, "key", "value");
   cluster.world.runFor(1300);
-  assert.ok(leader.leaseClock.isPrimary);
+  assert.ok(leader.leases.clock.isPrimary);
   assert.deepEqual(renew(cluster, leader, 1n), []);
 });
 
@@ -158,10 +158,10 @@ test("a leader without a quorum serves no forwarded renewal, batch or TTL reques
   cluster.world.network.partition([1n, 2n], [3n, 4n, 5n]);
   cluster.world.runFor(1300);
   const follower = cluster.member(2);
-  assert.ok(cluster.member(1).leaseClock.isPrimary && follower.status.hasLeader);
+  assert.ok(cluster.member(1).leases.clock.isPrimary && follower.status.hasLeader);
   const ttls = renew(cluster, follower, 1n);
   const caller = { renewed: (ttl: number) => ttls.push(ttl), fail() {}, handleLocally() {} };
-  for (const id of [1n, 2n]) follower.leaseForwarding.renew(id, "client", caller);
+  for (const id of [1n, 2n]) follower.leases.forwarding.renew(id, "client", caller);
   const request = encodeLeaseTimeToLiveRequest({ id: 1n });
   const { response } = cluster.api(2).complete(Paths.Lease.LeaseTimeToLive, request);
   assert.deepEqual([ttls, response], [[], undefined]);
@@ -215,7 +215,7 @@ test("late ticks do not prolong the time for which an isolated leader renews", (
     cluster.world.machine(machineId).pause(280);
     cluster.world.runFor(290);
   }
-  assert.ok(leader.leaseClock.isPrimary);
+  assert.ok(leader.leases.clock.isPrimary);
   assert.deepEqual(renew(cluster, leader, 1n), []);
 });
 
@@ -248,5 +248,5 @@ test("the leader does not keep revoked leases in memory", async () => {
   const keptCount = references.filter((reference) => reference.deref() !== undefined).length;
   // Timers are purged in batches of 1,000.
   assert.ok(keptCount <= 1000, `${keptCount} revoked leases are still in memory`);
-  assert.ok(leader.leaseClock.isPrimary);
+  assert.ok(leader.leases.clock.isPrimary);
 });

@@ -1,8 +1,8 @@
 // Calls the gRPC services of a simulated member, without a transport. See `TestCluster.api`.
 
 import assert from "node:assert/strict";
+import type { FullMember } from "../../src/additions/member.ts";
 import type { Api } from "../../src/api/api.ts";
-import type { Member } from "../../src/server/member/member.ts";
 import type { MethodTable, StreamHandler } from "../../src/wire/rpc.ts";
 import { type FakeStream, FakeUnary } from "../support/fake-call.ts";
 import type { SimNode } from "./cluster/sim-node.ts";
@@ -14,7 +14,7 @@ const NO_BYTES: Uint8Array = new Uint8Array(0);
 /** Belongs to one process of the member. After a restart, get a new one. */
 export class MemberApi {
   readonly world: SimWorld;
-  readonly member: Member;
+  readonly member: FullMember;
   readonly methods: MethodTable;
   readonly health: Api["health"];
 

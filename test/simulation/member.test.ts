@@ -87,7 +87,7 @@ class Run {
     this.known.set(key, known);
     known.unknown.push(value);
     const body = encodePutRequest({ key: Buffer.from(key), value: Buffer.from(value) });
-    member.admission.writeInternal(RequestField.Put, body, {
+    member.admission.chain.writeInternal(RequestField.Put, body, {
       settle: (outcome: ApplyOutcome) => {
         assert.equal(outcome.error, null);
         assert.ok(outcome.revision > known.revision, "revisions must increase");
@@ -103,7 +103,7 @@ class Run {
   #compact(member: Member, back: number): void {
     const body = encodeCompactionRequest({ revision: Math.max(1, member.status.revision - back) });
     const waiter = { settle: () => {}, fail: () => {} };
-    member.admission.writeInternal(RequestField.Compaction, body, waiter);
+    member.admission.chain.writeInternal(RequestField.Compaction, body, waiter);
   }
 
   #verify(member: Member): void {

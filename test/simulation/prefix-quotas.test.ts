@@ -14,7 +14,13 @@ const SHORT_LOG = { snapshotCount: 50, snapshotCatchupEntries: 10, backendBatchI
 function rejection(member: Member, key: string): string | undefined {
   const body = encodePutRequest({ key: Buffer.from(key), value: Buffer.from("1") });
   const waiter = { settle: () => {}, fail: () => {} };
-  const admission = member.prefixQuotas.reserveFor(RequestField.Put, body, 0, body.length, waiter);
+  const admission = member.admission.prefixQuotas.reserveFor(
+    RequestField.Put,
+    body,
+    0,
+    body.length,
+    waiter,
+  );
   admission.cancel();
   return admission.rejection?.message;
 }

@@ -13,10 +13,10 @@ const TTL_SECONDS = 60;
 
 /** Proposes two no-op changes at once. Raft rejects the second because the first is pending. */
 function changeTwice(cluster: TestCluster, leader: Member): string[] {
-  const { peerUrls } = leader.members.find(leader.id)!;
+  const { peerUrls } = leader.state.members.find(leader.id)!;
   const responses: string[] = [];
   for (let i = 0; i < 2; i++) {
-    leader.membership.update(leader.id, peerUrls, (result) => {
+    leader.cluster.membership.update(leader.id, peerUrls, (result) => {
       responses.push(result instanceof RpcError ? result.message : "ok");
     });
   }
@@ -34,7 +34,7 @@ function clusterWithLease(size: number): {
   cluster.grant(leader, LEASE, TTL_SECONDS);
   assert.ok(cluster.awaitResponses());
   const lease = [...leader.state.leases.all()].find(({ id }) => id === LEASE)!;
-  return { cluster, leader, remaining: () => leader.leaseClock.remainingSeconds(lease) };
+  return { cluster, leader, remaining: () => leader.leases.clock.remainingSeconds(lease) };
 }
 
 for (const size of [1, 3]) {
@@ -65,11 +65,11 @@ test("a new leader resets every lease to its full TTL", () => {
   cluster.world.runFor(20_000);
   const next = cluster.running.find((member) => member !== leader)!;
   let isMoved = false;
-  leader.leadership.move(next.id, () => {
+  leader.cluster.leadership.move(next.id, () => {
     isMoved = true;
   });
-  assert.ok(cluster.until(() => isMoved && next.leaseClock.isPrimary));
+  assert.ok(cluster.until(() => isMoved && next.leases.clock.isPrimary));
   const [lease] = next.state.leases.all();
-  const remaining = next.leaseClock.remainingSeconds(lease!);
+  const remaining = next.leases.clock.remainingSeconds(lease!);
   assert.ok(remaining > TTL_SECONDS - 1, `${remaining} s are left`);
 });

@@ -16,7 +16,7 @@ const ALARMS = [AlarmType.NOSPACE, AlarmType.CORRUPT];
 function raiseAlarm(member: Member, memberID: bigint, type: AlarmType): void {
   const body = encodeAlarmRequest({ action: AlarmAction.ACTIVATE, memberID, alarm: type });
   const waiter = { settle: () => {}, fail: () => {} };
-  member.admission.writeInternal(RequestField.Alarm, body, waiter);
+  member.admission.chain.writeInternal(RequestField.Alarm, body, waiter);
 }
 
 test("removing a member clears its alarms but not other alarms", () => {
@@ -27,7 +27,7 @@ test("removing a member clears its alarms but not other alarms", () => {
   // A client may raise an alarm for a member that never existed, in order to stop all writes.
   for (const id of [victim.id, 1n]) for (const type of ALARMS) raiseAlarm(leader, id, type);
   assert.ok(cluster.until(() => cluster.running.every(({ status }) => status.alarms.length === 4)));
-  leader.membership.remove(victim.id, () => {});
+  leader.cluster.membership.remove(victim.id, () => {});
   assert.ok(cluster.until(() => cluster.removed.has(victim)));
   assert.ok(cluster.until(() => cluster.running.every(({ status }) => status.alarms.length === 2)));
   for (const { alarms } of cluster.running.map(({ status }) => status)) {

@@ -47,7 +47,7 @@ test("a replacement member becomes ready quickly under write load", () => {
     const leader = cluster.leader!;
     startWriters(cluster, leader);
     const victim = cluster.running.find((member) => member !== leader)!;
-    const { membership } = leader;
+    const { membership } = leader.cluster;
     awaitConfChange(cluster, (done) => membership.remove(victim.id, done));
     cluster.crash(cluster.numberOf(victim));
     const urls = [urlOf(BigInt(NEWCOMER))];

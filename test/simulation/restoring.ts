@@ -8,9 +8,8 @@ import type { Disk } from "../../src/io/io.ts";
 import { MemoryDisk } from "../../src/io/memory-disk.ts";
 import { toPromise } from "../../src/io/task.ts";
 import { Recovery, type RecoveryOptions, type RecoveryPlan } from "../../src/salvage/recovery.ts";
-import { initialMembers } from "../../src/server/bootstrap/boot.ts";
 import { forceNewCluster } from "../../src/server/bootstrap/force-new-cluster.ts";
-import { clusterIdOf } from "../../src/server/cluster/identity.ts";
+import { clusterIdOf, initialMembers } from "../../src/server/cluster/identity.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
 import { encodeMember } from "../../src/state/members.ts";
 import {
@@ -182,7 +181,9 @@ async function runToEnd<Result>(
 
 /** Adds a learner as an operator would, and waits until it has caught up. */
 export function addStandby(cluster: TestCluster, at: number): void {
-  const { membership, members, clusterId } = cluster.leader!;
+  const { membership } = cluster.leader!.cluster;
+  const { members } = cluster.leader!.state;
+  const { clusterId } = cluster.leader!;
   // Members count as connected only after five seconds.
   cluster.world.runFor(6000);
   let memberId = 0n;

@@ -34,7 +34,7 @@ export function interceptPeerMethod(
 
 export function moveLeader(cluster: TestCluster, to: Member): void {
   assert.ok(cluster.until(() => cluster.leader !== undefined));
-  cluster.leader!.leadership.move(to.id, () => {});
+  cluster.leader!.cluster.leadership.move(to.id, () => {});
   assert.ok(cluster.until(() => cluster.leader === to));
 }
 

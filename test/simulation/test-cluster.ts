@@ -10,9 +10,10 @@
 // Members are numbered from 1, and a parameter named `at` is such a number.
 
 import assert from "node:assert/strict";
+import type { Audience } from "../../src/additions/health/redaction.ts";
+import type { FullMember } from "../../src/additions/member.ts";
 import { type Logger, silentLogger } from "../../src/base/log.ts";
 import type { PeerError } from "../../src/io/peer-error.ts";
-import type { Audience } from "../../src/server/health/redaction.ts";
 import type { Member } from "../../src/server/member/member.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
 import type { Waiter } from "../../src/server/replication/proposals.ts";
@@ -150,20 +151,20 @@ export class TestCluster {
   }
 
   /** The running members, in the order of their numbers. */
-  get running(): Member[] {
+  get running(): FullMember[] {
     return this.#nodes.map(({ member }) => member).filter((member) => member !== undefined);
   }
 
-  get leader(): Member | undefined {
+  get leader(): FullMember | undefined {
     return this.running.find((member) => member.status.raftStatus().role === "leader");
   }
 
-  get followers(): Member[] {
+  get followers(): FullMember[] {
     const { leader } = this;
     return this.running.filter((member) => member !== leader);
   }
 
-  member(at: number): Member {
+  member(at: number): FullMember {
     return this.node(at).member ?? assert.fail(`member ${at} is not running`);
   }
 
@@ -215,7 +216,7 @@ export class TestCluster {
   }
 
   /** Starts a member. `options` last until the test starts it again. @throws its startup error */
-  start(at: number, options: Partial<MemberOptions> = {}): Member {
+  start(at: number, options: Partial<MemberOptions> = {}): FullMember {
     this.launch(at, options);
     return this.member(at);
   }
@@ -318,7 +319,7 @@ export class TestCluster {
   /** Moves leadership to a member, and waits until all members know. */
   elect(at: number): void {
     const { id } = this.member(at);
-    if (this.leader?.id !== id) this.leader!.leadership.move(id, () => {});
+    if (this.leader?.id !== id) this.leader!.cluster.leadership.move(id, () => {});
     assert.ok(this.until(() => this.running.every((one) => one.status.raftStatus().lead === id)));
   }
 
@@ -368,7 +369,7 @@ export class TestCluster {
         this.failures.push(error.message);
       },
     };
-    member.admission.writeInternal(field, body, waiter, member.auth.systemUser);
+    member.admission.chain.writeInternal(field, body, waiter, member.auth.systemUser);
   }
 
   putMany(member: Member, count: number, prefix = "key"): void {
@@ -416,7 +417,7 @@ export class TestCluster {
   /** Returns the health report that a member gives to `etcdctl status`. */
   report(at: number, audience: Audience = "admin"): HealthReport {
     let report: HealthReport | undefined;
-    this.member(at).health.report(audience, (result) => {
+    this.member(at).additions.health.report(audience, (result) => {
       assert.ok("status" in result);
       report = result;
     });

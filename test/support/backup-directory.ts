@@ -2,7 +2,7 @@
 // finding the backups when their names change.
 
 import { readdirSync } from "node:fs";
-import { type BackupFile, parseBackupName } from "../../src/server/backup/backup-files.ts";
+import { type BackupFile, parseBackupName } from "../../src/additions/backup/backup-files.ts";
 
 /** Returns the completed full backups of all clusters and members in a directory. */
 export function listBackups(directory: string): BackupFile[] {

@@ -44,6 +44,22 @@ const BYTES_RANGE = [16, 16_384] as const;
 const BITS_RANGE = [1, 4] as const;
 const COUNT_RANGE = [1, 8] as const;
 
+/**
+ * A seed draws a limit's value from its path. These are the paths that it uses for limits that have
+ * moved, so that the seeds which have found bugs keep simulating the same runs. The first match
+ * wins.
+ */
+const SEEDED_PATHS: readonly (readonly [current: string, seeded: string])[] = [
+  ["src/additions/admin/diagnostics.ts", "src/server/health/diagnostics.ts"],
+  ["src/additions/admin/lease-inspection.ts", "src/server/leases/inspection.ts"],
+  ["src/additions/admin/", "src/api/"],
+  ["src/additions/metrics.ts", "src/api/metrics/metrics.ts"],
+  ["src/additions/", "src/server/"],
+  ["src/server/bootstrap/raft-node.ts", "src/server/bootstrap/boot.ts"],
+  ["src/server/client-identity.ts", "src/server/usage/client-identity.ts"],
+  ["src/server/recorders.ts", "src/server/usage/client-activity.ts"],
+];
+
 const registry = globalThis as { quorateLimits?: Variable[]; onQuorateLimitsAdded?: () => void };
 registry.quorateLimits ??= [];
 /** In the order of evaluation, so a derived constant comes after its inputs. */
@@ -104,6 +120,11 @@ function matches(id: string, key: string): boolean {
   return id.endsWith(key) && /^[:/]?$/.test(id.charAt(id.length - key.length - 1));
 }
 
+function labelOf(id: string): string {
+  const paths = SEEDED_PATHS.find(([current]) => id.startsWith(current));
+  return paths === undefined ? id : id.replace(paths[0], paths[1]);
+}
+
 function assignRemaining(): void {
   const { seed, only, values = {} } = settings;
   const keys = Object.keys(values);
@@ -113,7 +134,7 @@ function assignRemaining(): void {
     const { id, kind } = variable;
     const key = keys.find((candidate) => matches(id, candidate));
     // Each limit has its own generator, so that a new limit does not change the others' values.
-    const random = key === undefined && kind === "shrinkable" ? root?.fork(id) : undefined;
+    const random = key === undefined && kind === "shrinkable" ? root?.fork(labelOf(id)) : undefined;
     if (random?.oneIn(oneIn) && (only?.includes(id) ?? true)) {
       shrunk.set(id, drawValue(variable, random));
     }

@@ -32,7 +32,7 @@ const STORAGE_PAGE = "docs/internals/storage.md";
 const UNSTABLE_MESSAGE = "MemberReport";
 
 /** The folders whose files define metrics with `counters`, `gauges` and `histograms`. */
-const METRIC_FOLDERS = ["src/api/metrics", "src/daemon/telemetry"];
+const METRIC_FOLDERS = ["src/api/metrics", "src/additions", "src/daemon/telemetry"];
 
 /** Returns the text of every generated file, keyed by its path in the repository. */
 export async function referencePages(): Promise<Map<string, string>> {

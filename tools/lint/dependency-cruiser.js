@@ -15,6 +15,8 @@ const LAYERS = [
   "config",
   "server",
   "api",
+  // It follows server and api, so that the core can be read and run without it.
+  "additions",
   "client",
   "client-package",
   "console",
@@ -46,6 +48,7 @@ const RESTRICTED = {
   state: ["base", "wire", "storage"],
   server: ["base", "wire", "io", "net", "raft", "storage", "state", "config"],
   api: ["base", "wire", "io", "raft", "storage", "state", "server"],
+  additions: ["base", "wire", "io", "raft", "storage", "state", "config", "server", "api"],
 };
 
 /** The npm packages that production code may import, and from where. See docs/DEPENDENCIES.md. */

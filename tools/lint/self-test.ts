@@ -58,6 +58,7 @@ type BiomeCase = readonly [path: string, code: string, rule?: string];
 const BIOME_CASES: readonly BiomeCase[] = [
   ...SYSTEM_ACCESS.flatMap(([code, rule]): BiomeCase[] => [
     ["src/api/*.ts", code, rule],
+    ["src/additions/*.ts", code, rule],
     ["src/state/*.ts", code, rule],
     ["src/io/*.ts", code],
     ["src/net/*.ts", code],
@@ -127,13 +128,15 @@ const IMPORT_CASES: readonly (readonly [from: string, specifier: string, rule?: 
   ["storage/bolt/io.ts", "../../io/b.ts", "restricted-storage/bolt"],
   ["state/io.ts", "../io/b.ts", "restricted-state"],
   ["server/cli.ts", "../cli/b.ts", "restricted-server"],
-  ["server/health/ok.ts", "../snapshots/b.ts"],
-  ["server/health/shared.ts", "../b.ts"],
+  ["server/leader/ok.ts", "../snapshots/b.ts"],
+  ["server/leader/shared.ts", "../b.ts"],
   ["server/snapshots/up.ts", "../member/b.ts", "order-server/snapshots"],
   ["server/bootstrap/other.ts", "../other/b.ts", "order-server/bootstrap"],
   ["server/down.ts", "./member/b.ts", "order-server"],
   ["server/other/a.ts", "./b.ts", "unlisted-server-folder"],
   ["api/net.ts", "../net/b.ts", "restricted-api"],
+  ["additions/ok.ts", "../server/member/b.ts"],
+  ["additions/net.ts", "../net/b.ts", "restricted-additions"],
   ["client/up.ts", "../../packages/client/src/index.ts", "layer-client"],
   ["embed/internal.ts", "../../packages/client/src/b.ts", "client-package-internals"],
   ["wire/yaml.ts", "yaml", "package-yaml"],
@@ -165,6 +168,10 @@ test("dependency-cruiser rules", (t) => {
   for (const name of ["index", "b"]) files[`packages/client/src/${name}.ts`] = "";
   for (const [from, specifier] of IMPORT_CASES) files[`src/${from}`] = `import("${specifier}");`;
   files["packages/client/src/deep.ts"] = 'import "../../../src/base/b.ts";';
+  // The core may not even import the additions' types.
+  files["src/server/member/added.ts"] = 'import type { B } from "../../additions/c/b.ts";';
+  files["src/api/added.ts"] = 'import type { B } from "../additions/c/b.ts";';
+  files["src/additions/c/b.ts"] = "";
   const config = join(ROOT, "tools/lint/dependency-cruiser.js");
   const args = ["--config", config, "-T", "json", "src", "packages/client/src"];
   const violations: { from: string; rule: { name: string } }[] = runJson(
@@ -175,6 +182,10 @@ test("dependency-cruiser rules", (t) => {
   const expected = [
     ...IMPORT_CASES.flatMap(([from, , rule]) => (rule === undefined ? [] : `src/${from} ${rule}`)),
     "packages/client/src/deep.ts core-internals",
+    "src/server/member/added.ts layer-server",
+    "src/server/member/added.ts restricted-server",
+    "src/api/added.ts layer-api",
+    "src/api/added.ts restricted-api",
     "src/cli/a.ts runtime-cycle",
     "src/proxy/a.ts type-cycle",
     "src/api/x folder-cycle",

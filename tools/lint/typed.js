@@ -14,10 +14,10 @@ import ts from "typescript";
 
 /** The layers that run tasks or serve requests. Checking the others would double the run time. */
 const CHECKED =
-  /^src\/(base|io|net|storage|state|server|api|daemon|proxy|salvage|cmd)\/(?!.*\.test\.ts$)/;
+  /^src\/(base|io|net|storage|state|server|api|additions|daemon|proxy|salvage|cmd)\/(?!.*\.test\.ts$)/;
 /** The code in which a table's keys can come from a client or a peer. */
 const SERVING =
-  /^src\/(net|state|server|api|proxy|daemon\/telemetry|storage\/(batch|overlay)|base\/(?!keyed-map))/;
+  /^src\/(net|state|server|api|additions|proxy|daemon\/telemetry|storage\/(batch|overlay)|base\/(?!keyed-map))/;
 
 const { config } = ts.readConfigFile("tsconfig.json", ts.sys.readFile);
 const { options, fileNames } = ts.parseJsonConfigFileContent(config, ts.sys, process.cwd());

@@ -59,7 +59,7 @@ function lockedOutAfter(authMember: AuthFeature, count: number, send: () => void
     send();
     authMember.run(1000);
   }
-  return authMember.served.member.lockouts.list().map(({ client }) => client!.user);
+  return authMember.served.member.auth.lockouts.list().map(({ client }) => client!.user);
 }
 
 test("a user who has lost all access is locked out, despite logins and lease grants", () => {
@@ -92,7 +92,7 @@ test("a reader whose writes are denied is not locked out, and the writes count a
     authMember.mustCall("ann", KV.Range, encodeRangeRequest({ key: bytes("a") }));
     assert.equal(authMember.put("ann", "a"), DENIED);
   };
-  const { clients } = authMember.served.member.usage;
+  const { clients } = authMember.served.member.additions.usage;
   const { totalWrites } = clients;
   retry();
   authMember.mustCall("root", Auth.UserDelete, encodeAuthUserDeleteRequest({ name: "bob" }));
@@ -158,11 +158,11 @@ test("a login fails if the password changes before its log entry is applied", ()
 test("a lagging or leaderless member still rejects calls without the required role", (t) => {
   const authMember = startMemberWithAuth();
   const { member } = authMember.served;
-  t.mock.getter(member.reads, "isReady", () => false);
-  t.mock.method(member.reads, "wait", (waiter: { ready(): void }) => waiter.ready());
+  t.mock.getter(member.replication.reads, "isReady", () => false);
+  t.mock.method(member.replication.reads, "wait", (waiter: { ready(): void }) => waiter.ready());
   assert.equal(authMember.callForError("ann", Paths.Admin.Writers), DENIED);
   t.mock.getter(member.status, "hasLeader", () => false);
-  t.mock.getter(member.reads, "mayBeStale", () => false);
+  t.mock.getter(member.replication.reads, "mayBeStale", () => false);
   assert.equal(authMember.callForError("ann", Paths.Admin.Writers), DENIED);
   assert.equal(authMember.callForError("", Paths.Admin.Writers), Errors.UserEmpty.message);
 });

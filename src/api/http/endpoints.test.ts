@@ -5,11 +5,11 @@ import { test } from "node:test";
 import { startMemberWithAuth, startSingleMember } from "../../../test/simulation/test-cluster.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { findRoot } from "../../../test/support/repository.ts";
-import type { Member } from "../../server/member/member.ts";
+import type { FullMember } from "../../additions/member.ts";
+import { usageMetrics } from "../../additions/metrics.ts";
 import { encodePutRequest } from "../../wire/generated/messages/rpc-kv.ts";
 import { Paths } from "../../wire/generated/services.ts";
 import type { HttpRequest, HttpResponse } from "../../wire/rpc.ts";
-import { usageMetrics } from "../metrics/metrics.ts";
 import { clientHttpHandler, startingHttpHandler } from "./endpoints.ts";
 import type { Metric } from "./exposition.ts";
 
@@ -19,7 +19,7 @@ function fetchPath(
   path: string,
   query = "",
   method = "GET",
-  member: Member = idleMember,
+  member: FullMember = idleMember,
   { mayBeDnsRebinding = false, includeNames = false } = {},
 ): HttpResponse {
   const handler = clientHttpHandler({
@@ -65,7 +65,7 @@ test("/debug/vars only accepts GET", () => {
 });
 
 /** Returns the body of /metrics, which is rendered asynchronously. */
-async function scrape(member: Member, options = {}): Promise<string> {
+async function scrape(member: FullMember, options = {}): Promise<string> {
   return String((await fetchPath("/metrics", "", "GET", member, options)).body);
 }
 

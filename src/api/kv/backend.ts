@@ -1,8 +1,7 @@
 import type { WriteAdmission } from "../../server/admission/admission.ts";
+import type { ActivityRecorder, ClientCounter } from "../../server/recorders.ts";
 import type { ReadBarrier } from "../../server/replication/reads.ts";
 import type { ServerMetrics } from "../../server/server-metrics.ts";
-import type { ClientActivity } from "../../server/usage/client-activity.ts";
-import type { ClientTable } from "../../server/usage/client-table.ts";
 import type { Leases } from "../../state/lease/leases.ts";
 import { Errors } from "../../wire/errors.ts";
 import type { Caller, UnaryCall } from "../../wire/rpc.ts";
@@ -14,8 +13,8 @@ import type { SlowRequests } from "./slow-requests.ts";
 export interface KvBackend extends ServiceContext {
   readonly metrics: ServerMetrics;
   readonly slowRequests: SlowRequests;
-  readonly clients: Pick<ClientTable, "addResponse">;
-  readonly activity: ClientActivity;
+  readonly clients: Pick<ClientCounter, "addResponse">;
+  readonly activity: ActivityRecorder;
   readonly reads: ReadBarrier;
   readonly admission: WriteAdmission;
   /**

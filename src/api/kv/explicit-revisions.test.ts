@@ -31,7 +31,7 @@ function startWithKey(): MemberApi {
 
 function mixedMember(t: TestContext): MemberApi {
   const api = startWithKey();
-  const { peerStatus } = api.member;
+  const { peerStatus } = api.member.cluster;
   t.mock.getter(Object.getPrototypeOf(peerStatus), "mayHaveEtcdPeer", function (this: unknown) {
     return this === peerStatus;
   });
@@ -41,7 +41,7 @@ function mixedMember(t: TestContext): MemberApi {
 test("a write that reads an unavailable revision has no effect, even where reads are skipped", (t) => {
   const api = mixedMember(t);
   api.complete(Paths.KV.Compact, encodeCompactionRequest({ revision: 3 }));
-  const proposals = t.mock.method(api.member.admission, "throttleAndWrite");
+  const proposals = t.mock.method(api.member.admission.chain, "throttleAndWrite");
   const errors = [1000, 2, -1].map((revision) => {
     const success = [write, { requestTxn: { success: [readAt(revision)] } }];
     return api.complete(Paths.KV.Txn, encodeTxnRequest({ success })).error;
@@ -82,7 +82,7 @@ test("an unavailable revision fails a transaction exactly as it does without etc
 
 test("an available revision is read, although the log entry does not name it", (t) => {
   const api = mixedMember(t);
-  const proposals = t.mock.method(api.member.admission, "throttleAndWrite");
+  const proposals = t.mock.method(api.member.admission.chain, "throttleAndWrite");
   const nested = { compare: [{ key, version: 99 }], success: [readAt(2)], failure: [readAt(3)] };
   const success = [{ requestTxn: nested }, write, readAt(4), readAt(0)];
   const { responses } = api.invoke(Paths.KV.Txn, encodeTxnRequest({ success }), decodeTxnResponse);

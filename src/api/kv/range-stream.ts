@@ -4,7 +4,7 @@
 
 import { copyBytes, copyOf } from "../../base/copy-bytes.ts";
 import type { Timer } from "../../io/io.ts";
-import { copyBounds, type KeyBounds } from "../../server/usage/client-activity.ts";
+import { copyBounds, type KeyBounds } from "../../server/recorders.ts";
 import { PinnedRead } from "../../state/range/pinned-read.ts";
 import { SortOrder, SortTarget } from "../../wire/generated/messages/rpc-kv.ts";
 import { Paths } from "../../wire/generated/services.ts";

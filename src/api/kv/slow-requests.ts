@@ -2,8 +2,8 @@
 // --warning-unary-request-duration.
 
 import { isoTime } from "../../io/system-clock.ts";
+import type { ActivityRecorder } from "../../server/recorders.ts";
 import type { CachedTime } from "../../server/replication/applier.ts";
-import type { ClientActivity } from "../../server/usage/client-activity.ts";
 import { Paths } from "../../wire/generated/services.ts";
 import type { Caller } from "../../wire/rpc.ts";
 import type { ServiceContext } from "../common/context.ts";
@@ -20,9 +20,9 @@ interface RequestStats {
 export class SlowRequests {
   readonly #context: ServiceContext;
   readonly #time: CachedTime;
-  readonly #activity: ClientActivity;
+  readonly #activity: ActivityRecorder;
 
-  constructor(context: ServiceContext, time: CachedTime, activity: ClientActivity) {
+  constructor(context: ServiceContext, time: CachedTime, activity: ActivityRecorder) {
     this.#context = context;
     this.#time = time;
     this.#activity = activity;

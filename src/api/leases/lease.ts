@@ -3,8 +3,8 @@
 
 import { sortIndexes } from "../../base/incremental-sort.ts";
 import type { Steps } from "../../base/job.ts";
+import { identifyCaller } from "../../server/client-identity.ts";
 import type { LeaseTimes } from "../../server/leases/forwarding.ts";
-import { identifyCaller } from "../../server/usage/client-identity.ts";
 import { leaseKeyEncoder, sortLeaseKeys } from "../../state/lease/lease-keys.ts";
 import type { Lease } from "../../state/lease/leases.ts";
 import { SORT_BYTES_PER_SLOT } from "../../state/mvcc/key-sort.ts";

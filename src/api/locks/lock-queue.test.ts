@@ -10,7 +10,7 @@ import {
 } from "../../wire/generated/messages/v3election.ts";
 import { encodeLockRequest } from "../../wire/generated/messages/v3lock.ts";
 import { Paths } from "../../wire/generated/services.ts";
-import { ResponseHeaders } from "../common/context.ts";
+import { serviceContext } from "../api.ts";
 import { searchQueue } from "./lock-queue.ts";
 
 /** More keys than one time slice scans. */
@@ -44,7 +44,7 @@ test("a long queue is searched in slices, even if the holder leaves during the s
   assert.deepEqual(Buffer.from(decodeLeaderResponse(call.response!).kv!.key), keyOf(oldest));
   const later = new FakeUnary();
   let found: string | undefined;
-  const headers = new ResponseHeaders(server.member.headerTemplate, server.member.status);
+  const { headers } = serviceContext(server.member);
   searchQueue({ ...server.member, headers }, later, { prefix: "queue/" }, (first) => {
     found = first?.key;
   });

@@ -54,7 +54,7 @@ test("after a restore without a bump, a watch may start at the next revision at 
   assert.equal(watch(cluster, 1, 2), "compacted", "after a restart");
   cluster.world.runFor(6000);
   const { leader } = cluster;
-  leader!.promotion.promote(cluster.member(2).id, () => {});
+  leader!.cluster.promotion.promote(cluster.member(2).id, () => {});
   assert.ok(cluster.until(() => !cluster.member(2).status.isLearner));
   assert.equal(watch(cluster, 2, 2), "compacted", "on a member that was added later");
 });

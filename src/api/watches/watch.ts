@@ -19,9 +19,9 @@ import type { Timer } from "../../io/io.ts";
 import type { MemoryAdmission } from "../../server/admission/memory-admission.ts";
 import type { Authentication } from "../../server/auth/authentication.ts";
 import type { AuthorizedCall, Reauthorizer } from "../../server/auth/reauthorizer.ts";
+import type { ActivityRecorder } from "../../server/recorders.ts";
 import { toInternalError } from "../../server/replication/internal-error.ts";
 import type { ReadBarrier } from "../../server/replication/reads.ts";
-import type { ClientActivity } from "../../server/usage/client-activity.ts";
 import type { WatchScheduler } from "../../server/watch-scheduler.ts";
 import type { PermissionChecker } from "../../state/auth/permissions.ts";
 import type { WatchableStore } from "../../state/watch/watchable-store.ts";
@@ -53,7 +53,7 @@ interface WatchBackend extends ServiceContext {
   readonly memory: Pick<MemoryAdmission, "checkWatcher">;
   /** Returns by how many revisions the start of a watch may exceed the current revision. */
   readonly maxWatchLead: () => number;
-  readonly activity: Pick<ClientActivity, "watchCalls">;
+  readonly activity: Pick<ActivityRecorder, "watchCalls">;
 }
 
 /** The watch ID in responses that apply to no watcher or to all watchers. */

@@ -2,6 +2,7 @@
 // approves only if every member is working, and all voters were compared and are equal.
 
 import { setTimeout as sleep } from "node:timers/promises";
+import { groupBy } from "../../additions/health/observation.ts";
 import { listOf } from "../../base/english.ts";
 import { maxOf } from "../../base/lists.ts";
 import type { CallEngine } from "../../client/rpc/call-engine.ts";
@@ -17,7 +18,6 @@ import type { EtcdData } from "../../daemon/etcd-data.ts";
 import type { Findings } from "../../daemon/validate.ts";
 import { monotonicMs } from "../../io/system-clock.ts";
 import { needsFullStop } from "../../server/cluster/version-monitor.ts";
-import { groupBy } from "../../server/health/observation.ts";
 import { Errors } from "../../wire/errors.ts";
 import type { HealthReport } from "../../wire/generated/messages/quorate.ts";
 import { displayName, isWorking, runsEtcd } from "../../wire/health-report.ts";

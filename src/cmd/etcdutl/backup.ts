@@ -5,13 +5,6 @@
 // entries that --backup-continuous has archived.
 
 import { dirname } from "node:path";
-import { shortDurationText } from "../../base/duration-text.ts";
-import { countOf } from "../../base/english.ts";
-import type { CommandBody } from "../../cli/command.ts";
-import type { FlagSet } from "../../cli/flag-set.ts";
-import { withArchive } from "../../daemon/backup/open-archive.ts";
-import { removeQuietly } from "../../io/io.ts";
-import { isoTime } from "../../io/system-clock.ts";
 import {
   closedText,
   describeEnd,
@@ -20,9 +13,16 @@ import {
   readCatalog,
   selectTimeline,
   type Timeline,
-} from "../../server/backup/archive-catalog.ts";
-import { findRestorable, type RestorableRange } from "../../server/backup/listing.ts";
-import { type RecoveryDeps, recover, verifyTimeline } from "../../server/backup/restore.ts";
+} from "../../additions/backup/archive-catalog.ts";
+import { findRestorable, type RestorableRange } from "../../additions/backup/listing.ts";
+import { type RecoveryDeps, recover, verifyTimeline } from "../../additions/backup/restore.ts";
+import { shortDurationText } from "../../base/duration-text.ts";
+import { countOf } from "../../base/english.ts";
+import type { CommandBody } from "../../cli/command.ts";
+import type { FlagSet } from "../../cli/flag-set.ts";
+import { withArchive } from "../../daemon/backup/open-archive.ts";
+import { removeQuietly } from "../../io/io.ts";
+import { isoTime } from "../../io/system-clock.ts";
 import { badArguments, Exit, ExitCode } from "../common/exit.ts";
 import { tableView, textView, type View } from "../common/printers.ts";
 import { ProgressLine } from "../common/progress-line.ts";

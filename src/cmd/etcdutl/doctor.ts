@@ -5,6 +5,7 @@
 // database, and verifies the local records. It then runs the real startup code on an in-memory
 // overlay of the directory, to catch any problem that has no dedicated check.
 
+import { type PrefixRow, prefixRows, TopKeysScan } from "../../additions/usage/usage.ts";
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { FileError } from "../../base/file-error.ts";
 import { humanSize } from "../../base/human-size.ts";
@@ -34,7 +35,6 @@ import {
 } from "../../server/repair/plan.ts";
 import { membersFromWal } from "../../server/snapshots/logged-members.ts";
 import { V2DataError } from "../../server/snapshots/v2-data.ts";
-import { type PrefixRow, prefixRows, TopKeysScan } from "../../server/usage/usage.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
 import { idText, Members } from "../../state/members.ts";
 import {

@@ -4,8 +4,8 @@
 
 import { readFileSync } from "node:fs";
 import { Decrypter, Encrypter } from "age-encryption";
+import { ENCRYPTED_SUFFIX, isS3Location } from "../../additions/backup/backup-store.ts";
 import { fileText } from "../../cli/file-text.ts";
-import { ENCRYPTED_SUFFIX, isS3Location } from "../../server/backup/backup-store.ts";
 import { directoryFiles } from "./directory-files.ts";
 import type { FileStore } from "./file-store.ts";
 import { parseS3Location } from "./location.ts";

@@ -1,4 +1,4 @@
-import type { ListOptions } from "../../server/backup/backup-store.ts";
+import type { ListOptions } from "../../additions/backup/backup-store.ts";
 
 /** Stores files in a directory or an object storage bucket. See `BackupStore` for the semantics. */
 export interface FileStore {

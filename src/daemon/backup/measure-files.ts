@@ -2,7 +2,7 @@
 
 import { stat } from "node:fs/promises";
 import { join } from "node:path";
-import type { MeasureFiles } from "../../server/backup/backup-store.ts";
+import type { MeasureFiles } from "../../additions/backup/backup-store.ts";
 
 export function measureFilesIn(directory: string): MeasureFiles {
   // One file at a time, because each call to a hung mount occupies a thread of the pool.

@@ -4,12 +4,12 @@
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { readCatalog, type Timeline } from "../../additions/backup/archive-catalog.ts";
+import { ENCRYPTED_SUFFIX } from "../../additions/backup/backup-store.ts";
+import type { RecoveryDeps } from "../../additions/backup/restore.ts";
 import { NodeDisk } from "../../io/node-disk.ts";
 import { NodeRandom } from "../../io/node-random.ts";
 import { SystemClock } from "../../io/system-clock.ts";
-import { readCatalog, type Timeline } from "../../server/backup/archive-catalog.ts";
-import { ENCRYPTED_SUFFIX } from "../../server/backup/backup-store.ts";
-import type { RecoveryDeps } from "../../server/backup/restore.ts";
 
 export interface ArchiveOptions
   extends Pick<RecoveryDeps, "onProgress" | "onBadFile" | "onWarning"> {

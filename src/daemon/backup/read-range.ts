@@ -1,7 +1,7 @@
 // Reads a range of keys as it was at an earlier time or revision, from continuous backup files.
 
-import { type RestoreTarget, selectTimeline } from "../../server/backup/archive-catalog.ts";
-import { recover } from "../../server/backup/restore.ts";
+import { type RestoreTarget, selectTimeline } from "../../additions/backup/archive-catalog.ts";
+import { recover } from "../../additions/backup/restore.ts";
 import { readKeys } from "../../state/range/read-keys.ts";
 import type { KeyValue } from "../../wire/generated/messages/kv.ts";
 import { type ArchiveOptions, withArchive } from "./open-archive.ts";

@@ -5,8 +5,8 @@
 
 import { STATUS_CODES } from "node:http";
 import type { S3Client, S3ServiceException } from "@aws-sdk/client-s3";
+import type { SourceError } from "../../additions/backup/archive-catalog.ts";
 import { printable } from "../../base/printable.ts";
-import type { SourceError } from "../../server/backup/archive-catalog.ts";
 import { LimitError } from "./s3-limits.ts";
 
 /** OpenSSL's codes for a certificate chain that does not end at a trusted CA. */

@@ -1,10 +1,10 @@
 // Runs all access to the backup destination on a worker thread (worker.ts), so that encryption,
 // request signing and a hung mount do not block the event loop.
 
+import type { BackupStore, ListOptions } from "../../additions/backup/backup-store.ts";
 import type { Done } from "../../io/io.ts";
 import { workerSource } from "../../io/worker-source.ts";
 import { WorkerThread } from "../../io/worker-thread.ts";
-import type { BackupStore, ListOptions } from "../../server/backup/backup-store.ts";
 import type { DestinationOptions } from "./destination.ts";
 import type { StoreReply, StoreRequest } from "./worker.ts";
 

@@ -1,8 +1,8 @@
 // The worker thread that accesses the backup destination. Requests run concurrently.
 
 import { workerData } from "node:worker_threads";
+import type { ListOptions } from "../../additions/backup/backup-store.ts";
 import { serveRequests } from "../../io/worker-thread.ts";
-import type { ListOptions } from "../../server/backup/backup-store.ts";
 import { compressIfWorthwhile } from "../../storage/backup/compression.ts";
 import { type DestinationOptions, openDestination } from "./destination.ts";
 import { readLocalFile } from "./directory-files.ts";

@@ -2,6 +2,7 @@
 // search for those messages. Only the first error is reported.
 
 import { isIP } from "node:net";
+import { catchError } from "../../additions/backup/backup-store.ts";
 import { formatDuration } from "../../base/duration-text.ts";
 import { fileErrorText } from "../../base/file-error.ts";
 import type { Logger } from "../../base/log.ts";
@@ -13,7 +14,6 @@ import { isSecure, isSocketFile, urlTexts } from "../../config/urls.ts";
 import { checkTlsFiles } from "../../net/tls/check-files.ts";
 import { openSslCiphers } from "../../net/tls/context.ts";
 import { requiresClientCertificate } from "../../net/tls/options.ts";
-import { catchError } from "../../server/backup/backup-store.ts";
 import { parseS3Location } from "../backup/location.ts";
 import { hasSecureClientUrl, verifiesPeers } from "./port-tls.ts";
 import { parseRotationSettings } from "./rotation.ts";

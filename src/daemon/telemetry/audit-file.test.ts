@@ -6,8 +6,8 @@ import { setImmediate as nextTurn } from "node:timers/promises";
 import { SteppedClock } from "../../../test/support/manual-clock.ts";
 import { temporaryDirectory } from "../../../test/support/temporary-directory.ts";
 import { until } from "../../../test/support/until.ts";
+import { catchError } from "../../additions/backup/backup-store.ts";
 import { silentLogger } from "../../base/log.ts";
-import { catchError } from "../../server/backup/backup-store.ts";
 import { parseRotationSettings } from "../config/rotation.ts";
 import { AuditFile } from "./audit-file.ts";
 

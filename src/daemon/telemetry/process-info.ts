@@ -5,6 +5,7 @@ import { readdirSync } from "node:fs";
 import { stat, statfs } from "node:fs/promises";
 import { resolve } from "node:path";
 import { getHeapStatistics } from "node:v8";
+import type { ProcessStats } from "../../additions/health/resources.ts";
 import type { ProcessInfo } from "../../api/http/endpoints.ts";
 import type { Metric, Sample, Scrape } from "../../api/http/exposition.ts";
 import { counters, gauges, oncePerScrape } from "../../api/http/exposition.ts";
@@ -22,7 +23,6 @@ import {
 import { trimMemory } from "../../io/libc.ts";
 import { readOrEmpty } from "../../io/read-or-empty.ts";
 import type { ProcessMemory } from "../../server/admission/memory-admission.ts";
-import type { ProcessStats } from "../../server/health/resources.ts";
 
 const CLOCK_TICKS_PER_SECOND = 100;
 /** The unaccounted memory of a process that retains no garbage, with some margin. */

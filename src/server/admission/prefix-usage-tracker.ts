@@ -8,7 +8,7 @@ import { KeyedMap } from "../../base/keyed-map.ts";
 import type { Clock } from "../../io/io.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
-import { LONG_WINDOW_MS, recentGrowthPerMs } from "../usage/growth.ts";
+import { LONG_WINDOW_MS, recentGrowthPerMs } from "../growth.ts";
 import { rangeEndOfPrefix, sumPrefixBytes } from "./prefix-scan.ts";
 
 /**

@@ -26,8 +26,8 @@ import type { Clock } from "../../io/io.ts";
 import type { ClientSelector } from "../../wire/generated/messages/quorate.ts";
 import type { Caller, ClientInfo } from "../../wire/rpc.ts";
 import type { Authentication } from "../auth/authentication.ts";
+import { isSelected } from "../client-identity.ts";
 import type { MemberOptions } from "../options.ts";
-import { isSelected } from "../usage/client-identity.ts";
 import type { RequestKind } from "./throttle-keys.ts";
 
 /** Once this many users are tracked, adding another one first evicts all idle users. */

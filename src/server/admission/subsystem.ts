@@ -5,9 +5,8 @@ import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
 import type { Authentication } from "../auth/authentication.ts";
 import type { MemberCore } from "../core.ts";
 import { debtAllowanceBytes } from "../options.ts";
-import type { CachedTime } from "../replication/applier.ts";
+import type { ClientCounter } from "../recorders.ts";
 import type { ReplicationSubsystem } from "../replication/subsystem.ts";
-import type { ClientTable } from "../usage/client-table.ts";
 import type { WatchScheduler } from "../watch-scheduler.ts";
 import { Admission, type Availability, maxUncommittedBytes } from "./admission.ts";
 import { BulkWindow } from "./bulk-window.ts";
@@ -40,11 +39,10 @@ export interface AdmissionSubsystem {
 }
 
 interface AdmissionSubsystemDeps {
-  readonly replication: Pick<ReplicationSubsystem, "proposals" | "reads">;
+  readonly replication: Pick<ReplicationSubsystem, "proposals" | "reads" | "time">;
   readonly auth: Authentication;
   readonly status: Availability;
-  readonly time: CachedTime;
-  readonly clients: ClientTable;
+  readonly clients: ClientCounter;
   readonly watch: Pick<WatchableStore, "memoryBytes">;
   readonly watchScheduler: WatchScheduler;
   readonly processMemory: ProcessMemory | undefined;
@@ -58,7 +56,7 @@ export function createAdmission(
 ): AdmissionSubsystem {
   const { options, clock, log, state, mvcc } = core;
   const { auth, status, watchScheduler } = deps;
-  const { proposals, reads } = deps.replication;
+  const { proposals, reads, time } = deps.replication;
   // Some components that the chain depends on also write through the chain. This wrapper lets them
   // be created before the chain exists.
   const writer: InternalWriter = { writeInternal: (...write) => chain.writeInternal(...write) };
@@ -97,7 +95,7 @@ export function createAdmission(
   });
   const chain: Admission = new Admission({
     ...core,
-    time: deps.time,
+    time,
     availability: status,
     auth,
     reads,

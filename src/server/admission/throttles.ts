@@ -25,7 +25,7 @@ import {
   encodeTxnRequest,
 } from "../../wire/generated/messages/rpc-txn.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
-import { truncateName } from "../usage/client-identity.ts";
+import { truncateName } from "../client-identity.ts";
 import type { InternalWriter } from "./internal-write.ts";
 import { Allowance, type RateLimiter } from "./rate-limiter.ts";
 import { type Setting, SettingKeys } from "./setting-keys.ts";

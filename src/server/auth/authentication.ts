@@ -7,7 +7,7 @@
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Random } from "../../io/io.ts";
-import { type Task, waitFor } from "../../io/task.ts";
+import { type Task, type TaskScope, waitFor } from "../../io/task.ts";
 import { networkOfRemoteAddress } from "../../net/remote-address.ts";
 import type { AuthStoreListener } from "../../state/auth/auth-store.ts";
 import {
@@ -24,15 +24,16 @@ import { encodeInternalAuthenticateRequest } from "../../wire/generated/messages
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { Caller, UnaryCall } from "../../wire/rpc.ts";
 import { RpcError, RpcFailure } from "../../wire/status.ts";
+import { identify } from "../client-identity.ts";
 import { type AuthOptions, DEFAULT_AUTH } from "../options.ts";
 import { FILES_DELETED_ERROR } from "../replication/internal-error.ts";
 import type { Waiter } from "../replication/proposals.ts";
-import { identify } from "../usage/client-identity.ts";
 import type { HeldRequest } from "./held-request.ts";
 import { JwtTokens } from "./jwt.ts";
 import { type LegacyAccess, LegacyRejections } from "./legacy-access.ts";
-import type { Lockouts } from "./lockouts.ts";
+import { Lockouts } from "./lockouts.ts";
 import { type PasswordHasher, Passwords } from "./passwords.ts";
+import { Reauthorizer } from "./reauthorizer.ts";
 import { SimpleTokens } from "./simple-tokens.ts";
 
 /** The fields of a call that identify its user. */
@@ -82,6 +83,7 @@ const KEY_REQUESTS: ReadonlySet<number> = new Set([
 
 interface AuthenticationDeps {
   readonly clock: Clock;
+  readonly tasks: TaskScope;
   readonly random: Random;
   readonly log: Logger;
   readonly state: State;
@@ -90,17 +92,17 @@ interface AuthenticationDeps {
   readonly options: {
     readonly auth?: AuthOptions | undefined;
     readonly legacyAccess?: LegacyAccess | undefined;
+    readonly keysPerStep?: number | undefined;
   };
   readonly hasher: PasswordHasher | undefined;
-  readonly lockouts: Omit<Lockouts, "list">;
   /** Returns the versions that the peers are known to run, such as "3.5.1". */
   readonly peerVersions: () => readonly string[];
   readonly areFilesDeleted: () => boolean;
-  /** Called when a user has lost permissions. */
-  readonly onPermissionsReduced: () => void;
 }
 
 export class Authentication implements AuthStoreListener {
+  readonly lockouts: Lockouts;
+  readonly reauthorizer: Reauthorizer;
   readonly #deps: AuthenticationDeps;
   readonly #options: AuthOptions;
   readonly #random: Random;
@@ -112,6 +114,8 @@ export class Authentication implements AuthStoreListener {
   constructor(deps: AuthenticationDeps) {
     const { state, options } = deps;
     this.#deps = deps;
+    this.lockouts = new Lockouts(deps.clock);
+    this.reauthorizer = new Reauthorizer(deps);
     this.#options = options.auth ?? DEFAULT_AUTH;
     this.#legacyRejections = new LegacyRejections(deps.log);
     this.#random = deps.random.fork("auth");
@@ -208,7 +212,7 @@ export class Authentication implements AuthStoreListener {
   /** Records the authorizer's final decision on a client's request, to detect a lockout. */
   recordAuthorization({ username }: AuthInfo, field: number, result: Authorization): void {
     if (username === "" || !KEY_REQUESTS.has(field)) return;
-    const { lockouts } = this.#deps;
+    const { lockouts } = this;
     if (result === null) lockouts.onPermitted(username);
     else if (result === Errors.PermissionDenied) {
       // Permissions belong to the user, so all of the user's hosts are affected.
@@ -313,7 +317,7 @@ export class Authentication implements AuthStoreListener {
     // An overloaded member has not checked the password.
     if (error !== Errors.RequestTooManyRequests) {
       const client = identify({ ...call.clientInfo, agent: "" }, user);
-      this.#deps.lockouts.onRejected("password", client, error.message);
+      this.lockouts.onRejected("password", client, error.message);
     }
     call.fail(error);
   }
@@ -392,7 +396,7 @@ export class Authentication implements AuthStoreListener {
   }
 
   permissionsReduced(): void {
-    this.#deps.onPermissionsReduced();
+    this.reauthorizer.recheckAll();
   }
 
   #findUserByToken(token: string): AuthInfo | undefined {

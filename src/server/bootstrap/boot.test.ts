@@ -11,7 +11,8 @@ import { Job } from "../../base/job.ts";
 import { type Fields, type Logger, silentLogger } from "../../base/log.ts";
 import { Backend } from "../../storage/backend.ts";
 import { snapshotDbFileName } from "../../storage/snapshot/snapshots.ts";
-import { boot, defragmentAtStart } from "./boot.ts";
+import { boot } from "./boot.ts";
+import { defragmentAtStart } from "./load-database.ts";
 
 const defragmentSync = (...args: Parameters<typeof defragmentAtStart>): void =>
   Job.runSync(defragmentAtStart(...args));

@@ -3,9 +3,8 @@
 // Each folder builds its own components in its subsystem.ts, from `core` and from the subsystems
 // that are named here. Where a subsystem has to call one that is created later, it receives a
 // closure, and must not call it while it is being built. This file only wires: what happens on an
-// event is in member/reactions.ts.
+// event is in member/reactions.ts, and what the additions may do is in member/hooks.ts.
 
-import { Job } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Io } from "../../io/io.ts";
 import { Pacer } from "../../io/pacer.ts";
@@ -14,75 +13,61 @@ import { WatchableStore } from "../../state/watch/watchable-store.ts";
 import { WAL_RESERVE_BYTES } from "../../storage/disk-space.ts";
 import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
 import { HeaderTemplate } from "../../wire/kv-responses.ts";
-import type { ClientInfo } from "../../wire/rpc.ts";
 import type { InternalWriter } from "../admission/internal-write.ts";
 import type { ProcessMemory } from "../admission/memory-admission.ts";
 import { type AdmissionSubsystem, createAdmission } from "../admission/subsystem.ts";
+import { Authentication } from "../auth/authentication.ts";
 import type { PasswordHasher } from "../auth/passwords.ts";
-import { createAuth } from "../auth/subsystem.ts";
-import { createAutoJoin } from "../auto-join/subsystem.ts";
-import { type BackupHost, createBackup } from "../backup/subsystem.ts";
 import { Abstention, lostDataError } from "../cluster/abstention.ts";
 import { guardIncarnation } from "../cluster/incarnation.ts";
 import { type ClusterSubsystem, createCluster } from "../cluster/subsystem.ts";
 import type { MemberCore } from "../core.ts";
 import { createDiskHealth } from "../disk/subsystem.ts";
-import type { ProcessStats } from "../health/resources.ts";
-import { createHealth, type HealthSubsystem } from "../health/subsystem.ts";
 import { createIntegrity, type IntegritySubsystem } from "../integrity/subsystem.ts";
 import { LeaderPlacement } from "../leader/placement.ts";
 import { createLeases } from "../leases/subsystem.ts";
 import { createMaintenance, type MaintenanceSubsystem } from "../maintenance/subsystem.ts";
+import type { CreateAdditions, MemberHooks } from "../member/hooks.ts";
 import { Lifecycle, type MemberCallbacks, type Service } from "../member/lifecycle.ts";
 import { LoopCallbacks } from "../member/loop-callbacks.ts";
-import type { Member } from "../member/member.ts";
+import type { Member, Subsystems } from "../member/member.ts";
 import { servePeerMethods } from "../member/peer-methods.ts";
 import { PeerRequests } from "../member/peer-requests.ts";
 import { Reactions, type ResponseOutput } from "../member/reactions.ts";
+import { coreReporter } from "../member/report.ts";
 import { MemberStatus } from "../member/status.ts";
 import { GRPC_OVERHEAD_BYTES, type MemberOptions } from "../options.ts";
 import { PauseMeter } from "../pause-meter.ts";
-import { NO_NETWORK } from "../peer-http.ts";
 import { Repair } from "../repair/in-quarantine.ts";
 import { handleLostEntries } from "../repair/lost-entries.ts";
 import { lostEntriesProblem } from "../repair/plan.ts";
-import { Applier, type CachedTime } from "../replication/applier.ts";
+import { Applier } from "../replication/applier.ts";
 import { Loop } from "../replication/loop.ts";
 import { Peers } from "../replication/peers.ts";
 import { createReplication } from "../replication/subsystem.ts";
 import { ServerMetrics } from "../server-metrics.ts";
 import { createSnapshots, type SnapshotSubsystem } from "../snapshots/subsystem.ts";
-import { EventLog } from "../usage/event-log.ts";
-import { UsageMonitor } from "../usage/usage-monitor.ts";
 import { WatchScheduler } from "../watch-scheduler.ts";
-import { type Booted, boot } from "./boot.ts";
+import type { Booted } from "./boot.ts";
 import { recordJoinAfterRestore } from "./restored.ts";
 
-export interface MemberDeps extends MemberCallbacks, BackupHost {
-  /** Without a network, the member cannot have peers. */
-  readonly io: Pick<Io, "clock" | "disk" | "random"> & Partial<Pick<Io, "network">>;
+export interface MemberDeps extends MemberCallbacks {
+  readonly io: Pick<Io, "clock" | "disk" | "random" | "network">;
   readonly log: Logger;
   readonly options: MemberOptions;
   readonly responses: ResponseOutput;
   /** If omitted, password logins fail. */
   readonly hasher?: PasswordHasher;
-  /** If omitted, the resource usage of the process and its host is unknown. */
-  readonly processStats?: () => ProcessStats;
-  /** Returns the client of each open connection. If omitted, none is reported. */
-  readonly connectedClients?: () => Iterable<ClientInfo>;
-  /** Returns the CPU time of the process, cheaply. If omitted, it is assumed to use none. */
-  readonly cpuMs?: () => number;
   /** If omitted, memory is unlimited. */
   readonly memory?: ProcessMemory;
 }
 
-/**
- * Creates a member that is ready for `start`. Opens the data directory synchronously, unless the
- * caller has already done so incrementally with `boot`.
- *
- * @throws Error that names the file and the remedy if the directory cannot be used
- */
-export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot(deps))): Member {
+/** Creates a member that is ready for `start`, on a data directory that `boot` has opened. */
+export function createMember<Hooks extends MemberHooks>(
+  deps: MemberDeps,
+  booted: Booted,
+  createAdditions: CreateAdditions<Hooks>,
+): Member & { readonly additions: Hooks } {
   const { log, options } = deps;
   const { clock, random } = deps.io;
   const { memberId, clusterId, disk, dataDir, wal, backend, state, raft, isRepairing } = booted;
@@ -91,7 +76,6 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   // --- What all subsystems share
 
   const isJustRestored = (): boolean => booted.restoredChecksum?.index === raft.lastIndex;
-  const unguardedNetwork = deps.io.network ?? NO_NETWORK;
   const network = guardIncarnation({
     memberId,
     clusterId,
@@ -100,7 +84,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     random,
     members,
     records: dataDir.records,
-    network: unguardedNetwork,
+    network: deps.io.network,
     joinedMembers: booted.remotes,
     isJustRestored: isJustRestored(),
   });
@@ -127,8 +111,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     restart: () => lifecycle.restart(),
     fatal: (error) => lifecycle.reportFatal(error),
   };
-  const time: CachedTime = { nowMs: 0 };
-  const events = new EventLog(core);
+  const { recorders, attach } = createAdditions(core);
+  const { events } = recorders;
   const pacer = new Pacer(clock, {
     requestCount: () => backend.appliedIndex + mvcc.metrics.ranges.value,
     writtenBytes: () => backend.writtenBytes,
@@ -144,13 +128,14 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   // --- The member's place in its cluster, and its fitness to serve
 
   const replication = createReplication(core);
-  const { auth, reauthorizer, lockouts } = createAuth(core, {
-    writer,
+  const auth = new Authentication({
+    ...core,
+    admission: writer,
     hasher: deps.hasher,
     peerVersions: () => peers.versions,
     areFilesDeleted: (): boolean => status.areFilesDeleted,
   });
-  const localReport = (): MemberReport => health.reporter.localReport();
+  const localReport = (): MemberReport => additions.localReport();
   const cluster: ClusterSubsystem = createCluster(core, {
     replication,
     writer,
@@ -162,7 +147,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     },
     onPublished: () => {
       recordJoinAfterRestore(dataDir.records, log);
-      health.waits.onPublished();
+      observer.published();
       deps.onReady();
     },
   });
@@ -201,10 +186,9 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
 
   // --- Serving clients
 
-  const header = new HeaderTemplate(clusterId, memberId);
   const watch = new WatchableStore({
     mvcc,
-    header,
+    header: new HeaderTemplate(clusterId, memberId),
     term: () => raft.term,
     fragmentBytes: options.maxRequestBytes + GRPC_OVERHEAD_BYTES,
     memoryBytes: options.memoryBytes,
@@ -218,24 +202,11 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     store: watch,
     progressNotifyMs: options.watchProgressNotifyMs,
   });
-  const usage: UsageMonitor = new UsageMonitor({
-    ...core,
-    reads: replication.reads,
-    status,
-    watch,
-    processStats: deps.processStats,
-    onSample: () => {
-      health.reporter.sampleRequests();
-      admission.throttles.deleteExpired();
-      admission.prefixQuotas.sampleUsage();
-    },
-  });
   const admission: AdmissionSubsystem = createAdmission(core, {
     replication,
     auth,
     status,
-    time,
-    clients: usage.clients,
+    clients: recorders.clients,
     watch,
     watchScheduler,
     processMemory: deps.memory,
@@ -260,14 +231,6 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     onInstalled: (index) => reactions.snapshotInstalled(index),
     onRepairSnapshot: (snapshot) => repair?.onSnapshotReceived(snapshot),
   });
-  const autoJoin = createAutoJoin(core, {
-    replication,
-    cluster,
-    unguardedNetwork,
-    isJustRestored,
-    suspendClients: () => deps.onSuspended?.(),
-    stopPermanently,
-  });
   const maintenance: MaintenanceSubsystem = createMaintenance(core, {
     replication,
     admission,
@@ -277,48 +240,39 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     events,
     pacer,
   });
-  const backup = createBackup(
-    { ...core, consistency, events, readyOrWait: replication.readyOrWait, peerStatus },
-    deps,
-  );
-  const { backups, archiver } = backup;
-  const health: HealthSubsystem = createHealth(core, {
-    leases,
-    readyOrWait: replication.readyOrWait,
-    connectedClients: deps.connectedClients,
-    autoMaintenance: maintenance.scheduler.auto,
+
+  // --- The additions
+
+  const subsystems: Subsystems = {
+    status,
+    replication,
     auth,
-    lockouts,
-    reads: replication.reads,
-    usage,
-    events,
-    peerStatus,
     admission,
+    watch,
+    watchScheduler,
+    leases,
+    cluster,
     diskHealth,
-    placement,
-    integrity,
-    snapshots,
     maintenance,
-    backups,
-    evictedData: autoJoin?.evictedData,
-    processStats: deps.processStats,
-    cpuMs: deps.cpuMs,
-  });
+    integrity,
+  };
+  const coreReport = coreReporter(core, { ...subsystems, placement, snapshots });
+  const additions: Hooks = attach({ ...subsystems, coreReport, isJustRestored, stopPermanently });
+  const { observer, archiver, autoJoin } = additions;
 
   // --- What drives the subsystems: the peers and the Ready loop
 
-  const { proposals, reads, appliedWait } = replication;
+  const { proposals, reads, appliedWait, time } = replication;
   const rpc = servePeerMethods({
     ...core,
     status,
     peerStatus,
-    links: health.links,
     consistency,
     maintenance: maintenance.scheduler,
     flowControl: admission.flowControl,
     sender: snapshots.sender,
-    diagnostics: health.diagnostics,
     placement,
+    added: additions.peerMethods,
   });
   const peerRequests = new PeerRequests({
     ...core,
@@ -330,7 +284,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     leaseClock: leases.clock,
     promotion: cluster.promotion,
     rpc,
-    joinService: autoJoin?.joinService,
+    autoJoin,
   });
   const abstention = booted.abstention && new Abstention(core, booted.abstention);
   const peers = new Peers({
@@ -341,7 +295,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     electionMs: options.electionMs,
     configuredPeerUrls: options.initialCluster.get(options.name) ?? [],
     isRepairing,
-    onHeartbeat: (senderId) => health.links.onHeartbeat(senderId),
+    onHeartbeat: (senderId) => observer.heartbeatReceived(senderId),
     // A wiped member is known to lack entries, and may still catch up from a later leader.
     onEntriesLost: (index) =>
       abstention?.isOver === false
@@ -350,24 +304,17 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     admits: (message) => abstention === undefined || abstention.admits(message),
     failoverRank: () => placement.failoverRank(),
     handleRequest: (request, respond) => peerRequests.handle(request, respond),
-    onRemoved: autoJoin ? () => autoJoin.evictionMonitor.onRemoved() : stopPermanently,
+    onRemoved: autoJoin ? () => autoJoin.onRemoved() : stopPermanently,
   });
   const reactions: Reactions = new Reactions({
     ...core,
-    replication,
-    cluster,
-    diskHealth,
+    ...subsystems,
     placement,
-    integrity,
-    admission,
-    leases,
     snapshots,
-    maintenance,
-    backup,
-    health,
     peers,
-    watchScheduler,
     events,
+    observer,
+    archiver,
     responses: deps.responses,
   });
   const applier = new Applier({
@@ -412,23 +359,16 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     integrity.corruption,
     consistency,
     peerStatus,
-    health.starvation,
-    health.links,
-    usage,
+    ...additions.monitors,
     maintenance.scheduler,
-    ...[abstention, autoJoin?.joinService, archiver, backups].filter(
-      (service) => service !== undefined,
-    ),
+    ...(abstention === undefined ? [] : [abstention]),
+    ...additions.services,
   ];
-  const recordExit = (error: Error): void => {
-    // A write to a hung disk would keep the process from exiting.
-    if (!diskHealth.hang.isSuspected) events.recordExit(error);
-  };
   const lifecycle: Lifecycle = new Lifecycle({
     ...core,
     // The code that created this member receives its lifecycle callbacks, such as `onFatal`.
     owner: deps,
-    recordExit,
+    observer: additions.lifecycle,
     services,
     tickMs: options.tickMs,
     reactions,
@@ -436,7 +376,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     // members of a new cluster.
     initialPeers: [...booted.remotes, ...booted.founders],
     bootCorruption: booted.corruption,
-    evictionMonitor: autoJoin?.evictionMonitor,
+    autoJoin,
     loop,
     peers,
     leadership: cluster.leadership,
@@ -456,73 +396,32 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
 
   return {
     start: () => {
-      events.start({ isQuarantined: isRepairing, repairs: booted.repairs });
+      additions.lifecycle.starting({ isQuarantined: isRepairing, repairs: booted.repairs });
       lifecycle.start();
     },
     stop: (done) => {
-      // The quarantine and the repair have their own events.
-      if (!status.isQuarantined) events.stop();
+      additions.lifecycle.stopping();
       lifecycle.stop(() => {
-        events.flush();
+        additions.lifecycle.stopped();
         done();
       });
     },
     abandon: () => lifecycle.abandon(),
-    recordExit,
     id: memberId,
     clusterId,
     options,
     clock,
     tasks: core.tasks,
-    cachedTime: time,
     log,
     metrics: core.metrics,
     walMetrics: wal.metrics,
-    headerTemplate: header,
-    status,
+    recorders,
     state,
     mvcc,
-    members,
     backend,
-    watch,
-    watchScheduler,
+    ...subsystems,
     loopHooks: callbacks,
-    proposals,
-    reads,
-    auth,
-    reauthorizer,
-    lockouts,
-    admission: admission.chain,
-    flowControl: admission.flowControl,
-    writeQueue: admission.writeQueue,
-    rateLimiter: admission.rateLimiter,
-    throttles: admission.throttles,
-    prefixQuotas: admission.prefixQuotas,
-    memory: admission.memory,
-    leaseClock: leases.clock,
-    leaseRecords: leases.records,
-    leaseForwarding: leases.forwarding,
-    nextLeaseId: leases.nextId,
-    leadership: cluster.leadership,
-    membership: cluster.membership,
-    promotion: cluster.promotion,
     peerRequests,
-    usage,
-    events,
-    diagnostics: health.diagnostics,
-    compactor: maintenance.compactor,
-    defragmenter: maintenance.defragmenter,
-    maintenance: maintenance.scheduler,
-    backups,
-    archiver,
-    health: health.reporter,
-    diskHealth,
-    peerStatus,
-    links: health.links,
-    starvation: health.starvation,
-    consistency,
-    corruption: integrity.corruption,
-    scrubber: integrity.scrubber,
-    repair,
+    additions,
   };
 }

@@ -6,8 +6,8 @@ import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { ALL_RECORDS, Records } from "../../storage/local-record-table.ts";
 import type { AttachedLog, LocalRecords } from "../../storage/local-records.ts";
-import type { Ownership } from "../auto-join/ownership.ts";
 import { lostEntriesProblem } from "../repair/plan.ts";
+import type { Ownership } from "./ownership.ts";
 import { isRestoreRecorded, recordRestore, storeWatchLead } from "./restored.ts";
 import { classify, type DirectoryFacts, OUTCOMES, type Verdict } from "./verdict.ts";
 

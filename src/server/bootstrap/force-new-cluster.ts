@@ -25,6 +25,7 @@ import type { Clock, Disk } from "../../io/io.ts";
 import { encodeMember, encodePromotion, idText, Members } from "../../state/members.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { DataDir } from "../../storage/data-dir.ts";
+import { Records } from "../../storage/local-record-table.ts";
 import { validSnapshots } from "../../storage/wal/log-summary.ts";
 import { Wal } from "../../storage/wal/wal.ts";
 import { decodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
@@ -35,7 +36,6 @@ import {
   EntryType,
   encodeConfChange,
 } from "../../wire/generated/messages/raft.ts";
-import { EvictedData } from "../auto-join/evicted-data.ts";
 import { recordForcedIncarnation } from "../cluster/incarnation.ts";
 import { confChangeOf } from "../conf-change.ts";
 import type { MemberOptions } from "../options.ts";
@@ -149,7 +149,7 @@ export async function forceNewCluster(deps: ForceDeps): Promise<number> {
       const durableIndex = (): number => newCommit;
       const ids = { clusterId: clusterID, memberId: nodeID };
       settleForced(records, { ...ids, lastIndex, durableIndex }, log);
-      new EvictedData(disk, options).unmark();
+      records.remove(Records.evicted);
       await append(wal, forcedEntries, { ...hardState, commit: newCommit });
       const removed = [...isLearnerById.keys()].filter((id) => id !== nodeID);
       recordForcedIncarnation(records, removed, newCommit);

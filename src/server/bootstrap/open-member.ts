@@ -1,4 +1,4 @@
-// The entry point of a member, for the daemon and the simulator alike:
+// The entry point of the core:
 //
 //   set evicted data aside ─► if empty, find a cluster ─► load the data ─► create the Member
 //   └──────────── only with --auto-join ──────────────┘
@@ -7,17 +7,16 @@
 //
 // When the member calls `onRestart`, its owner stops it and calls `openMember` again.
 
+import { assert } from "../../base/assert.ts";
 import { isMediaError } from "../../base/file-error.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
-import type { Io, Network, RequestNetwork } from "../../io/io.ts";
 import { runInSlices, type Task } from "../../io/task.ts";
-import { memberPaths } from "../../storage/data-dir.ts";
-import { hasWal } from "../../storage/wal/segment.ts";
-import { EvictedData } from "../auto-join/evicted-data.ts";
-import { Joiner } from "../auto-join/joiner.ts";
+import { localRecordsOf } from "../../storage/data-dir.ts";
+import { Records } from "../../storage/local-record-table.ts";
+import type { CreateAdditions, MemberHooks } from "../member/hooks.ts";
 import type { Member } from "../member/member.ts";
 import type { JoinedCluster } from "../options.ts";
-import { repairAtStartup } from "../repair/at-startup.ts";
+import { type DamagedMember, repairAtStartup } from "../repair/at-startup.ts";
 import { boot } from "./boot.ts";
 import { createMember, type MemberDeps } from "./create-member.ts";
 
@@ -27,10 +26,17 @@ import { createMember, type MemberDeps } from "./create-member.ts";
  */
 const REPAIRS_PER_STARTUP = 4;
 
-export interface OpenMemberDeps extends MemberDeps {
-  readonly io: Io & { readonly network: Network & RequestNetwork };
-  /** Called repeatedly while a member with --auto-join waits, and with undefined afterward. */
-  readonly onWaiting?: (reason: string | undefined) => void;
+export interface Additions<Hooks extends MemberHooks> {
+  /** The part of auto-join that runs before there is a member. Undefined without --auto-join. */
+  readonly joining: Joining | undefined;
+  readonly create: CreateAdditions<Hooks>;
+}
+
+export interface Joining {
+  /** Returns the cluster that has admitted this member. Undefined if it has data or bootstraps. */
+  readonly findCluster: () => Task<JoinedCluster | undefined>;
+  /** Waits until a quorum can do without this member's data, and marks it to be set aside. */
+  readonly markOnceReplaceable: (self: DamagedMember) => Task;
 }
 
 /**
@@ -38,37 +44,29 @@ export interface OpenMemberDeps extends MemberDeps {
  *
  * @throws Error that names the remedy if the data directory cannot be used
  */
-export function* openMember(deps: OpenMemberDeps): Task<Member> {
+export function* openMember<Hooks extends MemberHooks>(
+  deps: MemberDeps,
+  { joining, create }: Additions<Hooks>,
+): Task<Member & { readonly additions: Hooks }> {
   const { io, options } = deps;
-  if (options.autoJoin === undefined) new EvictedData(io.disk, options).unmark();
+  assert((joining === undefined) === (options.autoJoin === undefined), "auto-join is half enabled");
+  // An operator who turns --auto-join off has decided to use the data that it would set aside.
+  if (joining === undefined) localRecordsOf(io.disk, options).remove(Records.evicted);
   const repairs: string[] = [];
   for (let count = 0; ; count++) {
     try {
-      const joined = options.autoJoin === undefined ? options.joined : yield* autoJoin(deps);
+      const joined = joining === undefined ? options.joined : yield* joining.findCluster();
       const memberDeps = { ...deps, options: { ...options, joined } };
       const booted = yield* runInSlices(io.clock, boot(memberDeps));
-      return createMember(memberDeps, { ...booted, repairs: [...repairs, ...booted.repairs] });
+      const repaired = { ...booted, repairs: [...repairs, ...booted.repairs] };
+      return createMember(memberDeps, repaired, create);
     } catch (error) {
       const isUndecided =
         isMediaError(error) || (error instanceof UnusableDataError && error.remedy === undefined);
       if (!isUndecided || count === REPAIRS_PER_STARTUP) throw error;
-      const repair = yield* repairAtStartup(deps, error);
+      const markOnceReplaceable = joining?.markOnceReplaceable;
+      const repair = yield* repairAtStartup({ ...deps, markOnceReplaceable }, error);
       if (repair !== undefined) repairs.push(repair);
     }
-  }
-}
-
-/** Returns the cluster that has admitted this member. Undefined if it has data or bootstraps. */
-function* autoJoin(deps: OpenMemberDeps): Task<JoinedCluster | undefined> {
-  const { io, log, options, onWaiting = () => {} } = deps;
-  for (;;) {
-    const path = new EvictedData(io.disk, options).setAsideIfMarked();
-    if (path !== undefined) log.warn("set aside the data of an evicted member", { path });
-    if (hasWal(io.disk, memberPaths(options).wal)) return undefined;
-    const decision = yield* new Joiner({ ...deps, onWaiting }).run();
-    onWaiting(undefined);
-    if (decision.kind === "join") return decision.cluster;
-    if (decision.kind === "bootstrap") return undefined;
-    log.warn("the data directory was replaced during startup", { "data-dir": options.dataDir });
   }
 }

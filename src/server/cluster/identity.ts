@@ -2,6 +2,8 @@
 // same IDs. An ID is the first eight bytes of a SHA-1 hash, big-endian.
 
 import { createHash } from "node:crypto";
+import type { MemberRecord } from "../../state/members.ts";
+import type { MemberOptions } from "../options.ts";
 
 /**
  * Returns a member's ID. `peerUrls` must be sorted, and `token` is the value of
@@ -23,6 +25,20 @@ export function clusterIdOf(memberIds: readonly bigint[]): bigint {
     hash.update(bytes);
   }
   return firstEightBytes(hash.digest());
+}
+
+/**
+ * Returns the members of a new cluster. Their IDs are derived from their URLs and the cluster
+ * token.
+ */
+export function initialMembers(
+  options: Pick<MemberOptions, "initialCluster" | "initialClusterToken">,
+): MemberRecord[] {
+  return [...options.initialCluster].map(([name, urls]) => {
+    const peerUrls = [...urls].sort();
+    const id = memberIdOf(peerUrls, options.initialClusterToken);
+    return { id, peerUrls, isLearner: false, name, clientUrls: [] };
+  });
 }
 
 function firstEightBytes(digest: Buffer): bigint {

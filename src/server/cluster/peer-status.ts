@@ -1,5 +1,5 @@
 // Tells this member what state its peers are in. Each member describes itself in a `MemberReport`
-// (health/health.ts), which its peers poll with `Peer.Report` (proto/peer.proto) when it connects,
+// (member/report.ts), which its peers poll with `Peer.Report` (proto/peer.proto) when it connects,
 // periodically, and on demand. A quarantined member keeps responding. A member that runs etcd has
 // no report.
 //
@@ -238,22 +238,6 @@ export class PeerStatus {
       const report = this.#lastContacts.get(id)?.report;
       return report === undefined ? "usable" : copyStateOf(report);
     };
-  }
-
-  /**
-   * Returns the timeline of each peer that responds and has automatic backups enabled. A timeline
-   * is the ID of one history of the cluster (backup/timeline.ts), or "" if the peer has none yet.
-   * `isComplete` is true if every peer has responded.
-   */
-  *fetchTimelines(): Task<{ timelines: Map<bigint, string>; isComplete: boolean }> {
-    const timelines = new KeyedMap<bigint, string>();
-    const responses = yield* this.poll();
-    for (const [id, response] of responses) {
-      const backup = response instanceof Error ? undefined : response.report?.backup;
-      if (backup !== undefined) timelines.set(id, backup.timeline);
-    }
-    const isComplete = ![...responses.values()].some((response) => response instanceof Error);
-    return { timelines, isComplete };
   }
 
   *#pollPeriodically(): Task {

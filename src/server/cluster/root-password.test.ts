@@ -62,7 +62,7 @@ test("an existing root user gets the password, even one that was created without
     const cluster = TestCluster.started({ seed: SEED, size: 1 });
     const { admission, state } = cluster.member(1);
     const waiter = { settle() {}, fail() {} };
-    admission.writeInternal(RequestField.AuthUserAdd, encodeAuthUserAddRequest(user), waiter);
+    admission.chain.writeInternal(RequestField.AuthUserAdd, encodeAuthUserAddRequest(user), waiter);
     assert.ok(cluster.until(() => state.authStore.user("root") !== undefined));
     cluster.crash(1);
     cluster.start(1, withPassword("secret"));

@@ -6,6 +6,7 @@ import type { InternalWriter } from "../admission/internal-write.ts";
 import type { Authentication } from "../auth/authentication.ts";
 import type { MemberCore } from "../core.ts";
 import type { ReplicationSubsystem } from "../replication/subsystem.ts";
+import { Elections } from "./elections.ts";
 import { Leadership, type SuccessorPolicy } from "./leadership.ts";
 import { LearnerPromotion } from "./learner-promotion.ts";
 import { Membership } from "./membership.ts";
@@ -19,6 +20,7 @@ export interface ClusterSubsystem {
   readonly membership: Membership;
   readonly promotion: LearnerPromotion;
   readonly leadership: Leadership;
+  readonly elections: Elections;
   readonly peerStatus: PeerStatus;
   readonly publisher: Publisher;
   readonly versionMonitor: VersionMonitor;
@@ -59,5 +61,6 @@ export function createCluster(core: MemberCore, deps: ClusterSubsystemDeps): Clu
     timeoutError: (sinceMs) => timeouts.errorFor(sinceMs),
   });
   const promotion = new LearnerPromotion({ ...core, membership, appliedWait, reconfigCheck });
-  return { membership, promotion, leadership, peerStatus, publisher, versionMonitor };
+  const elections = new Elections(core);
+  return { membership, promotion, leadership, elections, peerStatus, publisher, versionMonitor };
 }

@@ -29,7 +29,7 @@ import { AlarmAction, encodeAlarmRequest } from "../../wire/generated/messages/r
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { InternalWriter } from "../admission/internal-write.ts";
 import type { PeerStatus } from "../cluster/peer-status.ts";
-import type { EventLog } from "../usage/event-log.ts";
+import type { EventRecorder } from "../recorders.ts";
 import type { DiskHang } from "./disk-hang.ts";
 import {
   DATABASE_HANG_MS,
@@ -54,7 +54,7 @@ interface ClientSheddingDeps {
   readonly backend: Pick<Backend, "appliedIndex">;
   readonly admission: InternalWriter;
   readonly peerStatus: Pick<PeerStatus, "poll">;
-  readonly events: Pick<EventLog, "record">;
+  readonly events: Pick<EventRecorder, "record">;
   readonly diskHang: Pick<DiskHang, "waitMs" | "isSuspected" | "isHung" | "isResponsive">;
   /** Called after each change of `isActive`. */
   readonly onChange: () => void;

@@ -8,7 +8,7 @@ import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
 import type { InternalWriter } from "../admission/internal-write.ts";
 import type { ClusterSubsystem } from "../cluster/subsystem.ts";
 import type { MemberCore } from "../core.ts";
-import type { EventLog } from "../usage/event-log.ts";
+import type { EventRecorder } from "../recorders.ts";
 import { ClientShedding } from "./client-shedding.ts";
 import { DeletedFiles } from "./deleted-files.ts";
 import { DiskHang } from "./disk-hang.ts";
@@ -38,7 +38,7 @@ export interface DiskHealthSubsystem {
 interface DiskHealthSubsystemDeps {
   readonly cluster: Pick<ClusterSubsystem, "peerStatus">;
   readonly writer: InternalWriter;
-  readonly events: Pick<EventLog, "record">;
+  readonly events: Pick<EventRecorder, "record">;
   readonly leaveRaft: () => void;
 }
 

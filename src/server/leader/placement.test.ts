@@ -39,7 +39,7 @@ class Sites {
   }
 
   *#handOver() {
-    yield* this.cluster.leader!.leadership.handOver(this.cluster.member(1).id);
+    yield* this.cluster.leader!.cluster.leadership.handOver(this.cluster.member(1).id);
   }
 
   get leader(): number {
@@ -49,7 +49,7 @@ class Sites {
 
   /** The automatic transfers and attempts of all members. */
   get transfers(): string[] {
-    const events = this.cluster.running.flatMap(({ events }) => events.list());
+    const events = this.cluster.running.flatMap(({ additions }) => additions.events.list());
     return events
       .filter(({ text }) => text.includes(" leadership to "))
       .sort((a, b) => a.unixMs - b.unixMs)
@@ -111,7 +111,7 @@ test("an arbiter does not succeed a leader that is quarantined", () => {
     cluster.put(cluster.member(1), "key", "<value>");
     sites.wait(1);
     flipBitIn(cluster.diskOf(1), "<value>");
-    cluster.member(1).scrubber.start();
+    cluster.member(1).integrity.scrubber.start();
     assert.ok(cluster.until(() => sites.leader !== 1));
     assert.equal(sites.leader, 5 - arbiter);
   }
@@ -287,7 +287,7 @@ test("move-leader outlasts a restart of the preferred member, but not the hold",
 test("move-leader does not wait for a third member", () => {
   const { cluster } = new Sites();
   cluster.world.machine(3n).pause(5000);
-  cluster.member(1).leadership.move(cluster.member(2).id, () => {});
+  cluster.member(1).cluster.leadership.move(cluster.member(2).id, () => {});
   cluster.world.runFor(200);
   assert.equal(cluster.numberOf(cluster.leader!), 2);
 });
@@ -377,7 +377,7 @@ test("a member under which writes were blocked takes over for a newer link failu
   sites.cutLink(1, 3);
   sites.wait(15);
   assert.equal(sites.leader, 2);
-  assert.equal(sites.cluster.member(2).health.localReport().failedAsLeaderAgeMs, 0);
+  assert.equal(sites.cluster.member(2).additions.local.report().failedAsLeaderAgeMs, 0);
 });
 
 test("a transfer that stops only one voter's writes is undone", () => {
@@ -451,7 +451,7 @@ test("status accepts 50 ms between sites, priorities, and an arbiter's long time
     assert.match((await cluster.status.run()).out, /^HEALTHY(?!.*election-timeout)/s);
   }
   // The alerts on links compare these measurements with the same thresholds.
-  for (const link of cluster.running.flatMap(({ links }) => links.report())) {
+  for (const link of cluster.running.flatMap(({ additions }) => additions.links.report())) {
     assert.ok(
       link.roundTripUs > 45_000 && link.roundTripUs < 1e6 * THRESHOLDS.roundTripWarningSeconds,
     );

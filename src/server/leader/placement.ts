@@ -18,6 +18,7 @@
 // A leader whose WAL is hung sends no heartbeats, so Raft replaces it without help. Here, a
 // hung disk means that the database has stopped, although the WAL works.
 
+import { isLongWait, SILENCE_LIMIT_MS } from "../../base/health-thresholds.ts";
 import { KeyedMap, KeyedSet } from "../../base/keyed-map.ts";
 import { attemptRpc, type Task } from "../../io/task.ts";
 import { quorumOf } from "../../raft/quorum.ts";
@@ -34,10 +35,8 @@ import {
 } from "../cluster/peer-status.ts";
 import type { MemberCore } from "../core.ts";
 import type { DiskHealthSubsystem } from "../disk/subsystem.ts";
-import { SILENCE_LIMIT_MS } from "../health/link-history.ts";
-import { isLongWait } from "../health/wait-monitor.ts";
 import { requestTimeoutMs } from "../options.ts";
-import type { EventLog } from "../usage/event-log.ts";
+import type { EventRecorder } from "../recorders.ts";
 import { COMPARED_SECONDS, isSteadilySlow, worstLatencyMs } from "./disk-comparison.ts";
 import { type DataState, type RankedVoter, rankVoters, type Voter } from "./ranking.ts";
 import {
@@ -90,7 +89,7 @@ interface LeaderPlacementDeps
   readonly diskHealth: Pick<DiskHealthSubsystem, "report">;
   readonly peerStatus: Pick<PeerStatus, "checkCopies" | "lastCopies" | "lastContact" | "runsEtcd">;
   readonly leadership: Pick<Leadership, "handOver">;
-  readonly events: Pick<EventLog, "record">;
+  readonly events: Pick<EventRecorder, "record">;
   readonly localReport: () => MemberReport;
 }
 

@@ -13,10 +13,10 @@
 //
 // The functions are pure, and do not know when a transfer is worth its cost (transfer-rules.ts).
 
+import { SILENCE_LIMIT_MS } from "../../base/health-thresholds.ts";
 import type { MemberReport, PeerLink } from "../../wire/generated/messages/quorate.ts";
 import { withLongElectionTimeout } from "../../wire/health-report.ts";
 import { isDiskSlow } from "../disk/disk-latency.ts";
-import { SILENCE_LIMIT_MS } from "../health/link-history.ts";
 
 /**
  * A response is evidence of a working link for this long. It is below `SILENCE_LIMIT_MS`, so that a

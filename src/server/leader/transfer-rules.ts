@@ -27,9 +27,9 @@
 // moves to each member at most once in that hour, instead of circulating constantly.
 
 import { backoffMs } from "../../base/backoff.ts";
+import { SILENCE_LIMIT_MS } from "../../base/health-thresholds.ts";
 import { quorumOf } from "../../raft/quorum.ts";
 import { numericSetting } from "../../wire/health-report.ts";
-import { SILENCE_LIMIT_MS } from "../health/link-history.ts";
 import { isMuchFaster } from "./disk-comparison.ts";
 import { advantageOf, isSilent, linkOf, type RankedVoter, workingMs } from "./ranking.ts";
 

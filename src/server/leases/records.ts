@@ -2,15 +2,15 @@
 //
 // Only the member that serves a renewal knows its client, and only the leader knows that a lease
 // has expired, because the log entry is the same as for a revocation. Each member records its own
-// part, and inspection.ts combines the parts on request. Sending the client to the leader instead
-// would make every renewal larger, and would not work with an etcd leader.
+// part, and additions/admin/lease-inspection.ts combines the parts on request. Sending the client
+// to the leader instead would make every renewal larger, and would not work with an etcd leader.
 
 import type { Clock } from "../../io/io.ts";
 import type { Lease, Leases } from "../../state/lease/leases.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import type { LeaseObservationInit, LeaseReportInit } from "../../wire/generated/messages/peer.ts";
 import type { ClientSelector, LeaseInfoInit } from "../../wire/generated/messages/quorate.ts";
-import { reportedKey } from "../usage/client-activity.ts";
+import { reportedKey } from "../recorders.ts";
 import type { LeaseClock } from "./clock.ts";
 import type { LeaseTimer } from "./timers.ts";
 

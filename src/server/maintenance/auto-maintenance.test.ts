@@ -41,7 +41,9 @@ function write(cluster: TestCluster, ratio: number, keyCount = 1, valueBytes = 1
 }
 
 const resultsOf = (cluster: TestCluster): string[] =>
-  cluster.member(1).maintenance.auto.events.map(({ action, result }) => `${action} ${result}`);
+  cluster
+    .member(1)
+    .maintenance.scheduler.auto.events.map(({ action, result }) => `${action} ${result}`);
 
 /** Writes history until the pages in use take this fraction of the quota. */
 function fillTo(cluster: TestCluster, ratio: number): void {
@@ -64,13 +66,13 @@ test("history expires after five minutes, or five minutes after it was last read
   const { mvcc, maintenance, backend } = cluster.member(1);
   cluster.world.runFor(4.9 * MINUTE_MS);
   assert.equal(mvcc.compactRevision, -1);
-  maintenance.needs.recordRead(3);
+  maintenance.scheduler.needs.recordRead(3);
   cluster.world.runFor(4.9 * MINUTE_MS);
   assert.equal(mvcc.compactRevision, 3);
   cluster.world.runFor(30 * MINUTE_MS);
   const ratio = backend.sizeInUseBytes / QUOTA_BYTES;
   assert.ok(ratio > 0.68 && ratio < 0.77, `${ratio}`);
-  assert.ok(maintenance.auto.reclaimedBytes.value > 0.03 * QUOTA_BYTES);
+  assert.ok(maintenance.scheduler.auto.reclaimedBytes.value > 0.03 * QUOTA_BYTES);
 });
 
 for (const valueBytes of [1000, 10_000]) {
@@ -151,7 +153,8 @@ for (const isRecordLost of [false, true]) {
     restartAsEtcd(cluster, 3);
     cluster.world.runFor(1000);
     restartWithoutThird(cluster, isRecordLost);
-    const { mvcc, peerStatus } = cluster.member(1);
+    const { mvcc } = cluster.member(1);
+    const { peerStatus } = cluster.member(1).cluster;
     assert.equal(peerStatus.mayHaveEtcdPeer, true);
     for (let round = 0; round < 30; round++) {
       write(cluster, 0.05);
@@ -165,7 +168,8 @@ test("after a restart, a Quorate peer that is down costs neither history nor wri
   const cluster = start(3);
   write(cluster, 0.7);
   restartWithoutThird(cluster);
-  const { mvcc, peerStatus } = cluster.member(1);
+  const { mvcc } = cluster.member(1);
+  const { peerStatus } = cluster.member(1).cluster;
   assert.equal(peerStatus.mayHaveEtcdPeer, false);
   assert.equal(mvcc.compactRevision, -1);
   write(cluster, 3, 80);
@@ -391,7 +395,7 @@ test("small writes do not wait for history that is over its budget, but a flood 
   write(cluster, 0.3);
   // The history takes twice its budget, and its compaction makes no progress.
   member.state.compaction.step = () => "blocked";
-  member.memory.maxHistoryBytes = member.mvcc.historyMemoryBytes / 2;
+  member.admission.memory.maxHistoryBytes = member.mvcc.historyMemoryBytes / 2;
   const put = (bytes: number) => {
     const request = encodePutRequest({ key: Buffer.from("hot"), value: new Uint8Array(bytes) });
     return cluster.api(1).call(Paths.KV.Put, request);
@@ -413,7 +417,7 @@ test("a compaction's commits stay small while memory is exhausted", () => {
   cluster.world.runFor(1000);
   cluster.delete(member, "/k/", "/k0");
   write(cluster, 0.01);
-  Object.defineProperty(member.memory, "needsCompaction", { get: () => true });
+  Object.defineProperty(member.admission.memory, "needsCompaction", { get: () => true });
   const { compaction } = member.state;
   const commitCounts = [0];
   const recordCommit = (): void => {
@@ -444,7 +448,8 @@ test("leases without keys are granted while memory is free", () => {
 
 test("automatic shrinking keeps disk space in reserve, and a client's defrag releases it briefly", () => {
   const cluster = start(1);
-  const { backend, defragmenter } = cluster.member(1);
+  const { backend } = cluster.member(1);
+  const { defragmenter } = cluster.member(1).maintenance;
   write(cluster, 0.7);
   compactAll(cluster);
   cluster.world.runFor(12 * MINUTE_MS);
@@ -564,11 +569,13 @@ test("repacks that gain little become rare", () => {
   const member = cluster.member(1);
   write(cluster, 0.51, 240, 2100);
   for (let at = 0; at < 600; at++) {
-    if (at === 300) member.maintenance.auto.events.length = 0;
+    if (at === 300) member.maintenance.scheduler.auto.events.length = 0;
     cluster.put(member, `/k/${at % 240}`, "v".repeat(2100));
     cluster.world.runFor(12_000);
   }
-  const repacks = member.maintenance.auto.events.filter(({ reason }) => /fragmented/.test(reason));
+  const repacks = member.maintenance.scheduler.auto.events.filter(({ reason }) =>
+    /fragmented/.test(reason),
+  );
   assert.ok(repacks.length <= 3, `${repacks.length} in an hour`);
 });
 

@@ -43,7 +43,7 @@ import { type InternalWriter, proposeInternal } from "../admission/internal-writ
 import type { SpaceAlarm } from "../admission/space-alarm.ts";
 import type { SpaceBudget } from "../admission/space-budget.ts";
 import type { AutoCompaction } from "../options.ts";
-import type { EventLog } from "../usage/event-log.ts";
+import type { EventRecorder } from "../recorders.ts";
 import type { Defragmenter } from "./defragmenter.ts";
 import type { NeededHistory } from "./needed-history.ts";
 import {
@@ -86,7 +86,7 @@ interface AutoMaintenanceDeps {
   readonly backend: Backend;
   readonly admission: InternalWriter;
   readonly defragmenter: Pick<Defragmenter, "run">;
-  readonly eventLog: Pick<EventLog, "record">;
+  readonly eventLog: Pick<EventRecorder, "record">;
   readonly spaceAlarm: Pick<SpaceAlarm, "disarmObsolete">;
   readonly budget: Pick<SpaceBudget, "tryExtend">;
   readonly needs: Pick<NeededHistory, "query" | "windowRevision">;

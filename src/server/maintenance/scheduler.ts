@@ -11,7 +11,7 @@ import type { SpaceAlarm } from "../admission/space-alarm.ts";
 import type { SpaceBudget } from "../admission/space-budget.ts";
 import type { MemberCore } from "../core.ts";
 import type { IncomingCall } from "../peer-rpc.ts";
-import type { EventLog } from "../usage/event-log.ts";
+import type { EventRecorder } from "../recorders.ts";
 import { AutoMaintenance } from "./auto-maintenance.ts";
 import type { Defragmenter } from "./defragmenter.ts";
 import { NeededHistory } from "./needed-history.ts";
@@ -29,7 +29,7 @@ interface SchedulerDeps extends MemberCore {
   readonly watch: Pick<WatchableStore, "oldestUnsentRevision">;
   readonly admission: InternalWriter;
   readonly defragmenter: Pick<Defragmenter, "run" | "fragmentedBytes">;
-  readonly eventLog: Pick<EventLog, "record">;
+  readonly eventLog: Pick<EventRecorder, "record">;
   readonly diskHang: { readonly isSuspected: boolean };
   readonly budget: SpaceBudget;
   readonly spaceAlarm: SpaceAlarm;

@@ -7,8 +7,8 @@ import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
 import type { AdmissionSubsystem } from "../admission/subsystem.ts";
 import type { MemberCore } from "../core.ts";
 import { debtAllowanceBytes } from "../options.ts";
+import type { EventRecorder } from "../recorders.ts";
 import type { ReplicationSubsystem } from "../replication/subsystem.ts";
-import type { EventLog } from "../usage/event-log.ts";
 import { Compactor } from "./compactor.ts";
 import { Defragmenter } from "./defragmenter.ts";
 import { MaintenanceScheduler } from "./scheduler.ts";
@@ -29,7 +29,7 @@ interface MaintenanceSubsystemDeps {
   readonly scrubber: { pauseDuring(work: Task): Task };
   readonly watch: WatchableStore;
   readonly diskHang: { readonly isSuspected: boolean };
-  readonly events: EventLog;
+  readonly events: EventRecorder;
   readonly pacer: Pacer;
 }
 

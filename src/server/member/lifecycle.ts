@@ -18,7 +18,6 @@ import type { TrackedDisk } from "../../io/tracked-disk.ts";
 import type { MemberRecord } from "../../state/members.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
-import type { EvictionMonitor } from "../auto-join/eviction-monitor.ts";
 import type { Leadership } from "../cluster/leadership.ts";
 import type { VersionMonitor } from "../cluster/version-monitor.ts";
 import type { ConsistencyCheck } from "../integrity/consistency-check.ts";
@@ -27,6 +26,7 @@ import type { Repair } from "../repair/in-quarantine.ts";
 import type { Loop } from "../replication/loop.ts";
 import type { Peers } from "../replication/peers.ts";
 import type { IndexCheckpointer } from "../snapshots/index-checkpointer.ts";
+import type { AutoJoinHooks, LifecycleObserver } from "./hooks.ts";
 import type { Reactions } from "./reactions.ts";
 
 /** Delay between a member's removal and its shutdown, as in etcd. */
@@ -58,11 +58,6 @@ export interface MemberCallbacks {
   /** Called when this member was removed from its cluster and must stop permanently. */
   readonly onRemoved?: () => void;
   /**
-   * Called when a removed member does not know yet whether it may join again. The owner
-   * must disconnect its clients, whose watches would otherwise stay silent.
-   */
-  readonly onSuspended?: () => void;
-  /**
    * Called on entering or leaving quarantine, and after an eviction by auto-join. The owner must
    * stop this member and create a new one on the same data directory. If omitted, `onFatal` is
    * called instead.
@@ -74,7 +69,7 @@ interface LifecycleDeps {
   readonly clock: Clock;
   readonly log: Logger;
   readonly owner: MemberCallbacks;
-  readonly recordExit: (error: Error) => void;
+  readonly observer: Pick<LifecycleObserver, "exiting">;
   /** The background tasks of all components. */
   readonly tasks: TaskScope;
   /** Started in this order and stopped in reverse. */
@@ -87,7 +82,7 @@ interface LifecycleDeps {
   readonly bootCorruption: () => CorruptionError | undefined;
   readonly disk: Pick<TrackedDisk, "openPaths" | "unguard">;
   /** Undefined without --auto-join. */
-  readonly evictionMonitor: EvictionMonitor | undefined;
+  readonly autoJoin: Pick<AutoJoinHooks, "monitorEviction"> | undefined;
   readonly wal: Wal;
   readonly backend: Backend;
   readonly loop: Loop;
@@ -147,8 +142,8 @@ export class Lifecycle {
       reactions.tick();
       loop.onTick();
     });
-    const { evictionMonitor } = this.#deps;
-    if (evictionMonitor) this.#consensusTasks.spawn("eviction monitor", evictionMonitor.run());
+    const { autoJoin } = this.#deps;
+    if (autoJoin) this.#consensusTasks.spawn("eviction monitor", autoJoin.monitorEviction());
     if (this.#isQuarantined) {
       // A quarantined member does not publish its client URLs. It is ready now, so that it can
       // report that it is unavailable.
@@ -258,7 +253,7 @@ export class Lifecycle {
 
   reportFatal(error: Error): void {
     this.#isStopped = true;
-    this.#deps.recordExit(error);
+    this.#deps.observer.exiting(error);
     this.#deps.owner.onFatal(error);
   }
 

@@ -4,8 +4,6 @@
 import type { Members } from "../../state/members.ts";
 import type { FlowControl } from "../admission/flow-control.ts";
 import type { PeerStatus } from "../cluster/peer-status.ts";
-import type { Diagnostics } from "../health/diagnostics.ts";
-import type { LinkMonitor } from "../health/link-monitor.ts";
 import type { ConsistencyCheck } from "../integrity/consistency-check.ts";
 import type { LeaderPlacement } from "../leader/placement.ts";
 import type { MaintenanceScheduler } from "../maintenance/scheduler.ts";
@@ -15,6 +13,7 @@ import {
   handleStartRepair,
   type RepairSource,
 } from "../repair/in-quarantine.ts";
+import type { MemberHooks } from "./hooks.ts";
 
 /** The only methods that a quarantined member serves. They do not need its database. */
 const QUARANTINE_METHODS: readonly PeerMethod[] = ["Report", "Checksums"];
@@ -24,25 +23,23 @@ interface PeerMethodsDeps extends RepairSource {
   readonly clusterId: bigint;
   readonly members: Pick<Members, "all">;
   readonly status: { readonly isQuarantined: boolean };
-  readonly links: Pick<LinkMonitor, "handleProbe">;
   readonly peerStatus: Pick<PeerStatus, "handleReport">;
   readonly consistency: RepairSource["consistency"] & Pick<ConsistencyCheck, "handleChecksums">;
   readonly maintenance: Pick<MaintenanceScheduler, "handleRetention">;
   readonly flowControl: Pick<FlowControl, "handlePressure">;
-  readonly diagnostics: Pick<Diagnostics, "handleDiagnostics">;
+  readonly added: MemberHooks["peerMethods"];
   readonly placement: Pick<LeaderPlacement, "holdLeadership">;
 }
 
 export function servePeerMethods(deps: PeerMethodsDeps): PeerRpcServer {
   const handlers: PeerRpcHandlers = {
-    Probe: (call) => deps.links.handleProbe(call),
+    ...deps.added,
     Report: (call) => deps.peerStatus.handleReport(call),
     Checksums: (call) => deps.consistency.handleChecksums(call),
     Retention: (call) => deps.maintenance.handleRetention(call),
     Pressure: (call) => deps.flowControl.handlePressure(call),
     StartRepair: (call) => handleStartRepair(deps, call),
     RepairProgress: (call) => handleRepairProgress(deps, call),
-    Diagnostics: (call) => deps.diagnostics.handleDiagnostics(call),
     HoldLeadership: (call) => {
       deps.placement.holdLeadership();
       call.respond({});

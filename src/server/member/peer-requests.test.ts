@@ -67,6 +67,7 @@ class Peer {
       isLeader: () => true,
     });
     this.requests = new PeerRequests({
+      autoJoin: undefined,
       clock,
       log: silentLogger,
       clusterId: CLUSTER_ID,

@@ -9,7 +9,7 @@
 //   path                    implemented in
 //   /quorate/rpc/           peer-methods.ts
 //   /quorate/leases         leases/renewal-batch.ts
-//   /quorate/join/          auto-join/protocol.ts
+//   /quorate/join/          additions/auto-join/protocol.ts
 
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import type { Logger } from "../../base/log.ts";
@@ -21,17 +21,22 @@ import type { State } from "../../state/state.ts";
 import { Errors } from "../../wire/errors.ts";
 import { RpcError } from "../../wire/status.ts";
 import type { Authentication } from "../auth/authentication.ts";
-import type { JoinService } from "../auto-join/join-service.ts";
-import { JOIN_PREFIX } from "../auto-join/protocol.ts";
 import { type LearnerPromotion, NOT_LEARNER_MESSAGE } from "../cluster/learner-promotion.ts";
 import type { LeaseClock } from "../leases/clock.ts";
 import { RENEWAL_BATCH_PATH } from "../leases/renewal-batch.ts";
 import { handleLeaseRenewal, handleRenewalBatch, handleTimeToLive } from "../leases/requests.ts";
-import { encodePeerMembers, jsonResponse, methodNotAllowed, textResponse } from "../peer-http.ts";
+import {
+  encodePeerMembers,
+  JOIN_PREFIX,
+  jsonResponse,
+  methodNotAllowed,
+  textResponse,
+} from "../peer-http.ts";
 import { PEER_RPC_PREFIX, type PeerRpcServer } from "../peer-rpc.ts";
 import type { AppliedWait } from "../replication/applied-wait.ts";
 import type { ReadWaiter } from "../replication/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
+import type { AutoJoinHooks } from "./hooks.ts";
 
 interface PeerRequestsDeps {
   readonly hashKv: (revision: number) => Task<KeyValueHash>;
@@ -50,7 +55,7 @@ interface PeerRequestsDeps {
   readonly status: { readonly isQuarantined: boolean };
   readonly rpc: Pick<PeerRpcServer, "handle">;
   /** Undefined without --auto-join. */
-  readonly joinService?: Pick<JoinService, "handleRequest"> | undefined;
+  readonly autoJoin: Pick<AutoJoinHooks, "handleRequest"> | undefined;
   /** Returns true if a linearizable read can be served now. Otherwise calls `waiter` later. */
   readonly readyOrWait: (waiter: ReadWaiter) => boolean;
 }
@@ -86,8 +91,8 @@ export class PeerRequests {
       this.#requireMethod("POST", request, respond, () => this.#promote(path, request, respond));
       return;
     }
-    if (path.startsWith(JOIN_PREFIX) && this.#deps.joinService !== undefined) {
-      this.#deps.joinService.handleRequest(request, respond);
+    if (path.startsWith(JOIN_PREFIX) && this.#deps.autoJoin !== undefined) {
+      this.#deps.autoJoin.handleRequest(request, respond);
       return;
     }
     switch (path) {

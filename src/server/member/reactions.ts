@@ -8,21 +8,20 @@ import { CorruptionError } from "../../base/corruption-error.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { ConfChangeOutcome, State } from "../../state/state.ts";
 import type { AdmissionSubsystem } from "../admission/subsystem.ts";
-import type { BackupSubsystem } from "../backup/subsystem.ts";
 import type { ClusterSubsystem } from "../cluster/subsystem.ts";
 import type { DiskHealthSubsystem } from "../disk/subsystem.ts";
-import type { HealthSubsystem } from "../health/subsystem.ts";
 import type { IntegritySubsystem } from "../integrity/subsystem.ts";
 import type { LeaderPlacement } from "../leader/placement.ts";
 import type { LeaseSubsystem } from "../leases/subsystem.ts";
 import type { MaintenanceSubsystem } from "../maintenance/subsystem.ts";
 import type { PauseMeter } from "../pause-meter.ts";
+import type { EventRecorder } from "../recorders.ts";
 import type { ApplyListener } from "../replication/applier.ts";
 import type { Peers } from "../replication/peers.ts";
 import type { ReplicationSubsystem } from "../replication/subsystem.ts";
 import type { SnapshotSubsystem } from "../snapshots/subsystem.ts";
-import type { EventLog } from "../usage/event-log.ts";
 import type { WatchScheduler } from "../watch-scheduler.ts";
+import type { LogArchiver, MemberObserver } from "./hooks.ts";
 
 /** The output to clients, which lets the connections send the responses of a batch together. */
 export interface ResponseOutput {
@@ -46,11 +45,11 @@ interface ReactionDeps {
   readonly leases: LeaseSubsystem;
   readonly snapshots: SnapshotSubsystem;
   readonly maintenance: MaintenanceSubsystem;
-  readonly backup: BackupSubsystem;
-  readonly health: HealthSubsystem;
   readonly peers: Peers;
   readonly watchScheduler: WatchScheduler;
-  readonly events: EventLog;
+  readonly events: EventRecorder;
+  readonly observer: MemberObserver;
+  readonly archiver: LogArchiver | undefined;
   readonly responses: ResponseOutput;
 }
 
@@ -64,10 +63,10 @@ export class Reactions implements ApplyListener {
   /** Called once per heartbeat interval, even in quarantine. */
   tick(): void {
     const { raft, replication, peers, cluster } = this.#deps;
-    const { admission, health, pauses, snapshots, diskHealth } = this.#deps;
+    const { admission, pauses, snapshots, diskHealth } = this.#deps;
     raft.tick();
     // No Ready reports a leader change while the disk is hung.
-    health.elections.update();
+    cluster.elections.update();
     replication.proposals.expire();
     peers.tick();
     replication.reads.tick();
@@ -76,9 +75,7 @@ export class Reactions implements ApplyListener {
     snapshots.catchUp.tick();
     admission.memory.update();
     diskHealth.measure();
-    health.waits.tick();
-    health.followerLag.tick();
-    health.outages.tick();
+    this.#deps.observer.tick();
     if (this.#isQuarantined) return;
     if (diskHealth.hang.isHung) replication.reads.expireDuringHang();
     this.#deps.leases.clock.tick();
@@ -95,15 +92,15 @@ export class Reactions implements ApplyListener {
   /** Raft's role or leader has changed, and this member is not the leader. */
   notLeader(): void {
     this.#deps.leases.clock.demote();
-    this.#deps.health.elections.update();
+    this.#deps.cluster.elections.update();
   }
 
   /** A leader is known, and it differs from the last known leader. */
   leaderChanged(lead: bigint): void {
-    const { memberId, raft, replication, events, peers, cluster, health } = this.#deps;
+    const { memberId, raft, replication, events, peers, cluster } = this.#deps;
     if (lead === memberId) replication.timeouts.onElected();
     events.leaderChanged(lead, raft.term);
-    health.elections.update();
+    cluster.elections.update();
     this.#deps.placement.leaderChanged(lead);
     peers.leaderChanged();
     replication.reads.leaderChanged();
@@ -125,7 +122,7 @@ export class Reactions implements ApplyListener {
   /** An entry is completely applied, and the next one has not changed the checksum yet. */
   entryApplied(): void {
     this.#deps.integrity.consistency.onApplied();
-    this.#deps.backup.archiver?.onApplied();
+    this.#deps.archiver?.onApplied();
   }
 
   clusterVersionSet(): void {
@@ -151,7 +148,7 @@ export class Reactions implements ApplyListener {
     const { snapshots, peers, cluster, events } = this.#deps;
     snapshots.sender.onConfigurationChanged(outcome.index);
     peers.onConfChange(outcome);
-    this.#deps.health.links.discoverPeers();
+    this.#deps.observer.peersChanged();
     // The response is sent by `advanced`.
     cluster.membership.prepareResponse(outcome);
     events.membershipChanged(outcome);
@@ -212,18 +209,17 @@ export class Reactions implements ApplyListener {
 
   /** The leader's snapshot at `index` has replaced the database and the state machine. */
   snapshotInstalled(index: number): void {
-    const { integrity, snapshots, peers, cluster, backup, maintenance } = this.#deps;
+    const { integrity, snapshots, peers, cluster, observer, maintenance } = this.#deps;
     // The recorded checksums describe the old database, so clear them before anything compares.
     integrity.consistency.history.clear();
     integrity.scrubber.start();
     snapshots.checkpointer.onSnapshotInstalled();
     snapshots.log.onSnapshotInstalled(index);
     peers.onSnapshotInstalled();
-    this.#deps.health.links.discoverPeers();
+    observer.peersChanged();
     cluster.publisher.onSnapshotInstalled();
     this.#deps.leases.records.onSnapshotInstalled();
-    backup.archiver?.onSnapshotInstalled();
-    backup.backups?.onSnapshotInstalled();
+    observer.snapshotInstalled();
     // The snapshot may contain an unfinished compaction.
     maintenance.compactor.wake();
     // Last, because it serves the waiting reads from the new state.

@@ -7,15 +7,15 @@
 
 import type { Logger } from "../../base/log.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
-import type { Io, RequestNetwork } from "../../io/io.ts";
+import type { Io } from "../../io/io.ts";
 import { finish, runInSlices, sleep, type Task } from "../../io/task.ts";
+import type { MemberRecord } from "../../state/members.ts";
 import { DataDir, localRecordsOf, memberPaths } from "../../storage/data-dir.ts";
 import { writeSnapshot } from "../../storage/snapshot/snapshots.ts";
 import { checkUnlocked, DatabaseLockedError } from "../../storage/store.ts";
 import { replaceWal } from "../../storage/wal/replace.ts";
 import { lockWal } from "../../storage/wal/wal.ts";
-import { markOnceReplaceable } from "../auto-join/damaged-member.ts";
-import { IdentityFile } from "../auto-join/identity-file.ts";
+import { IdentityFile } from "../cluster/identity-file.ts";
 import { NO_CONF_STATE } from "../conf-change.ts";
 import type { MemberOptions } from "../options.ts";
 import { checkV2Keys } from "../snapshots/v2-data.ts";
@@ -30,8 +30,19 @@ const FIRST_ELECTED_TERM = 2;
 interface StartupRepairDeps {
   readonly log: Logger;
   readonly options: MemberOptions;
-  readonly io: Pick<Io, "clock" | "disk" | "random"> & { readonly network: RequestNetwork };
-  readonly onWaiting?: (reason: string | undefined) => void;
+  readonly io: Pick<Io, "clock" | "disk">;
+  /** Undefined without --auto-join. */
+  readonly markOnceReplaceable: ((self: DamagedMember) => Task) | undefined;
+}
+
+/** A member that may have lost votes or entries, and so cannot vote under its ID again. */
+export interface DamagedMember {
+  readonly memberId: bigint;
+  /** Undefined if it was lost with the WAL. */
+  readonly clusterId: bigint | undefined;
+  readonly members: readonly Pick<MemberRecord, "id" | "peerUrls">[];
+  /** What to tell the operator while no quorum responds. */
+  readonly waitReason: string;
 }
 
 /**
@@ -136,7 +147,7 @@ function* rejoinOrGiveUp(
   inspection: Inspection,
   { problem, isReverted }: Damage,
 ): Task<string> {
-  const { io, log, options } = deps;
+  const { io, log, options, markOnceReplaceable } = deps;
   const { ids, members } = inspection;
   const isUnknown = members.length === 0;
   const action = isUnknown && options.initialCluster.size > 2 ? "replace" : lastResort(inspection);
@@ -144,7 +155,7 @@ function* rejoinOrGiveUp(
     ids?.memberId ??
     members.find(({ name }) => name === options.name)?.id ??
     new IdentityFile(io.disk, options).read()?.id;
-  if (action === "recover" || options.autoJoin === undefined || memberId === undefined) {
+  if (action === "recover" || markOnceReplaceable === undefined || memberId === undefined) {
     const named = memberId === undefined ? undefined : { memberId };
     const member = { options, ids: named, members };
     throw new UnusableDataError(
@@ -158,6 +169,6 @@ function* rejoinOrGiveUp(
   const waitReason =
     `${problem}; the other members have no quorum with usable data; if they cannot regain it, ` +
     (isReverted ? stepAfterRevert(inspection) : nextStep("recover", inspection));
-  yield* markOnceReplaceable(deps, { memberId, clusterId: ids?.clusterId, members, waitReason });
+  yield* markOnceReplaceable({ memberId, clusterId: ids?.clusterId, members, waitReason });
   return "the damaged data was set aside, and the member joined under a new ID";
 }

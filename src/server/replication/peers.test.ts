@@ -7,12 +7,29 @@ import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { raftOf } from "../../../test/support/raft-node.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { Network } from "../../io/io.ts";
+import { PeerError } from "../../io/peer-error.ts";
 import { EntryType } from "../../raft/ready.ts";
 import type { MemberRecord } from "../../state/members.ts";
 import { type Message, MessageType, newMessage } from "../../wire/generated/messages/raft.ts";
-import { NO_NETWORK } from "../peer-http.ts";
 import { ServerMetrics } from "../server-metrics.ts";
 import { HeldProposals, Peers } from "./peers.ts";
+
+const NO_NETWORK: Network = {
+  listen() {},
+  addPeer() {},
+  updatePeer() {},
+  removePeer() {},
+  send() {},
+  sendSnapshot(_, database, done) {
+    database.close();
+    done(/* isOk */ false);
+  },
+  request(url, _, done) {
+    done(new PeerError("local", `this member runs without a network and cannot reach ${url}`));
+  },
+  activeSinceMs: () => undefined,
+  close() {},
+};
 
 const LOCAL = 1n;
 

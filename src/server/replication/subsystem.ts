@@ -3,6 +3,7 @@
 
 import type { MemberCore } from "../core.ts";
 import { AppliedWait } from "./applied-wait.ts";
+import type { CachedTime } from "./applier.ts";
 import { Proposals } from "./proposals.ts";
 import { Reads, type ReadWaiter } from "./reads.ts";
 import { Timeouts } from "./timeouts.ts";
@@ -12,6 +13,8 @@ export interface ReplicationSubsystem {
   readonly reads: Reads;
   readonly appliedWait: AppliedWait;
   readonly timeouts: Timeouts;
+  /** The latest reading of the clock, for hot paths. */
+  readonly time: CachedTime;
   /** See `Reads.readyOrWait`. */
   readonly readyOrWait: (waiter: ReadWaiter) => boolean;
 }
@@ -27,5 +30,5 @@ export function createReplication(core: MemberCore): ReplicationSubsystem {
     () => state.readableIndex,
   );
   const readyOrWait = (waiter: ReadWaiter): boolean => reads.readyOrWait(waiter);
-  return { proposals, reads, appliedWait, timeouts, readyOrWait };
+  return { proposals, reads, appliedWait, timeouts, time: { nowMs: 0 }, readyOrWait };
 }

@@ -52,7 +52,7 @@ function stoppedCluster(snapshotCount: number): [TestCluster, readonly MemberRec
   cluster.putMany(cluster.leader!, 30);
   assert.ok(cluster.awaitResponses());
   assert.ok(cluster.awaitApplied());
-  const members = cluster.member(1).members.all();
+  const members = cluster.member(1).state.members.all();
   for (const at of [1, 2]) cluster.kill(at);
   return [cluster, members];
 }
@@ -85,8 +85,8 @@ for (const [what, snapshotCount] of [
     cluster.startAll();
     assert.ok(cluster.until(() => cluster.leader !== undefined));
     for (const member of cluster.running) {
-      assert.deepEqual(member.members.all(), members);
-      assert.ok(member.members.isRemoved(7n));
+      assert.deepEqual(member.state.members.all(), members);
+      assert.ok(member.state.members.isRemoved(7n));
     }
   });
 }
@@ -104,7 +104,7 @@ test("a follower corrects the membership in a snapshot that Quorate did not writ
     const leader = cluster.leader!;
     const follower = cluster.running.find((other) => other !== leader)!;
     cluster.world.network.isolate(BigInt(cluster.numberOf(follower)));
-    const members = leader.members.all();
+    const members = leader.state.members.all();
     for (const member of members) {
       const key = Buffer.from(member.id.toString(16));
       leader.backend.put(Bucket.members, key, encodeMember({ ...member, isLearner: true }));
@@ -115,8 +115,8 @@ test("a follower corrects the membership in a snapshot that Quorate did not writ
     cluster.world.network.heal();
     assert.ok(cluster.awaitApplied());
     assert.ok(cluster.snapshotsOf(follower).length > 0);
-    assert.deepEqual(follower.members.all(), members);
-    assert.ok(follower.members.isRemoved(7n), "the database was not the leader's");
+    assert.deepEqual(follower.state.members.all(), members);
+    assert.ok(follower.state.members.isRemoved(7n), "the database was not the leader's");
   } finally {
     Batch.prototype.seal = seal;
   }

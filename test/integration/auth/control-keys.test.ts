@@ -57,7 +57,12 @@ function memberWithApp(): AuthFeature {
 function putThroughEtcd(fixture: AuthFeature, request: PutRequestInit): void {
   const { admission, auth } = fixture.served.member;
   const waiter = { settle() {}, fail: assert.ifError };
-  admission.writeInternal(RequestField.Put, encodePutRequest(request), waiter, auth.systemUser);
+  admission.chain.writeInternal(
+    RequestField.Put,
+    encodePutRequest(request),
+    waiter,
+    auth.systemUser,
+  );
   fixture.run(100);
 }
 
@@ -115,7 +120,7 @@ test("keys, ranges and leases beside the control keys are not affected", () => {
   fixture.mustCall("app", Lease.LeaseRevoke, encodeLeaseRevokeRequest({ id: LEASE }));
   fixture.mustCall("app", KV.DeleteRange, deletionOf("\0", "quorate.io/"));
   fixture.mustCall("app", KV.DeleteRange, deletionOf("quorate.io0", "\0"));
-  assert.equal(fixture.served.member.prefixQuotas.states.length, 1);
+  assert.equal(fixture.served.member.admission.prefixQuotas.states.length, 1);
 });
 
 test("a delete of all keys does not overtake a control key that the member has not applied yet", () => {
@@ -123,9 +128,9 @@ test("a delete of all keys does not overtake a control key that the member has n
   const { member } = fixture.served;
   const put = encodePutRequest({ key: bytes(QUOTA), value: bytes(":5") });
   // Behave like a follower, whose read barrier ends after the put below has been applied.
-  Object.defineProperty(member.reads, "mayBeStale", { value: true });
-  member.reads.wait = (waiter) => {
-    member.admission.writeInternal(
+  Object.defineProperty(member.replication.reads, "mayBeStale", { value: true });
+  member.replication.reads.wait = (waiter) => {
+    member.admission.chain.writeInternal(
       RequestField.Put,
       put,
       { settle: waiter.ready, fail: waiter.fail },
@@ -154,7 +159,7 @@ for (const isAuthEnabled of [true, false]) {
     putThroughEtcd(fixture, { key: bytes(QUOTA), value: bytes(":0") });
     const alarm = { action: AlarmAction.ACTIVATE, memberID: member.id, alarm: AlarmType.NOSPACE };
     fixture.mustCall("root", Maintenance.Alarm, encodeAlarmRequest(alarm));
-    member.memory.isExhausted = true;
+    member.admission.memory.isExhausted = true;
 
     // The throttle still applies to everything that could change another key.
     assert.equal(fixture.put("root", "a"), TOO_MANY);
@@ -175,6 +180,9 @@ for (const isAuthEnabled of [true, false]) {
     fixture.mustCall("root", KV.Txn, encodeTxnRequest({ success: [deleteQuota] }));
     fixture.mustCall("root", KV.DeleteRange, deletionOf("quorate.io/quotas/quorate.io/"));
     fixture.mustCall("root", KV.DeleteRange, deletionOf("quorate.io/", "quorate.io0"));
-    assert.deepEqual([member.throttles.active, member.prefixQuotas.isEmpty], [[], true]);
+    assert.deepEqual(
+      [member.admission.throttles.active, member.admission.prefixQuotas.isEmpty],
+      [[], true],
+    );
   });
 }

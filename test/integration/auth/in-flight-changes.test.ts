@@ -316,8 +316,8 @@ test("messages that arrive while a stream is being authorized are charged to the
   const fixture = startMemberWithAuth();
   const { served } = fixture;
   const waiters: { ready(): void }[] = [];
-  Object.defineProperty(served.member.reads, "isReady", { get: () => false });
-  served.member.reads.wait = (waiter) => void waiters.push(waiter);
+  Object.defineProperty(served.member.replication.reads, "isReady", { get: () => false });
+  served.member.replication.reads.wait = (waiter) => void waiters.push(waiter);
   const call = new FakeStream(() => {}, fixture.metadata("ann"));
   const stream = served.open(Watch.Watch, call);
   const request = encodeWatchRequest({ createRequest: { key: bytes("s".repeat(1000)) } });
@@ -334,8 +334,8 @@ test("a burst of watch requests is queued while the stream is being authorized",
   const fixture = startMemberWithAuth();
   const { served } = fixture;
   const waiters: { ready(): void }[] = [];
-  Object.defineProperty(served.member.reads, "isReady", { get: () => false });
-  served.member.reads.wait = (waiter) => void waiters.push(waiter);
+  Object.defineProperty(served.member.replication.reads, "isReady", { get: () => false });
+  served.member.replication.reads.wait = (waiter) => void waiters.push(waiter);
   let responses = 0;
   const call = new FakeStream(() => void responses++, fixture.metadata("ann"));
   const stream = served.open(Watch.Watch, call);

@@ -89,7 +89,7 @@ test("a full quota is a problem for everyone, but only administrators see its pr
     return decodeHealthReport(call.response!);
   };
   assert.match(reportFor("root").problems[0]!.summary, /^prefix quota a\/q\/ is 100% full/);
-  const scraped = fixture.served.member.health.scrapedReport("unauthenticated")!;
+  const scraped = fixture.served.member.additions.health.scrapedReport("unauthenticated")!;
   for (const { problems, prefixQuotas } of [reportFor("mallory"), scraped]) {
     assert.deepEqual([problems.map(({ code }) => code), prefixQuotas], [["prefix-quota"], []]);
     const [{ summary, details }] = problems as [Problem];

@@ -37,7 +37,7 @@ const READS: Record<string, Read> = {
 
 /** Asserts what the member tells a leader that is about to compact. */
 function assertNeeds({ served }: AuthFeature, revision: number): void {
-  assert.equal(served.member.maintenance.needs.report().neededRevision, revision);
+  assert.equal(served.member.maintenance.scheduler.needs.report().neededRevision, revision);
 }
 
 for (const [name, read] of Object.entries(READS)) {

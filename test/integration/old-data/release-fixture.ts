@@ -14,9 +14,9 @@
 // existing ones.
 
 import { join } from "node:path";
+import { EventFile } from "../../../src/additions/usage/event-file.ts";
 import { silentLogger } from "../../../src/base/log.ts";
 import { NodeDisk } from "../../../src/io/node-disk.ts";
-import { EventFile } from "../../../src/server/usage/event-file.ts";
 import type { LocalRecord, Records } from "../../../src/storage/local-record-table.ts";
 import { findRoot } from "../../support/repository.ts";
 

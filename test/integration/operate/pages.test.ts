@@ -138,7 +138,9 @@ test("the metrics in the monitoring guide, the alerts and the dashboard exist", 
     (name) => !metrics.includes(`\n# TYPE ${name} `),
   );
   assert.deepEqual(absent.sort(), ABSENT_METRICS);
-  const definitions = read("src/api/metrics/metrics.ts") + read("src/daemon/telemetry/metrics.ts");
+  const definitions = ["api/metrics", "additions", "daemon/telemetry"]
+    .map((folder) => read(`src/${folder}/metrics.ts`))
+    .join("");
   for (const name of absent) assert.match(definitions, RegExp(`${name}:`));
   for (const [, name] of metrics.matchAll(/# TYPE (quorate_\w+)/g)) {
     assert.ok(reference.includes(`\`${name}\``), `the metrics reference lacks ${name}`);

@@ -2,10 +2,10 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { EvictedData } from "../../../src/additions/auto-join/evicted-data.ts";
+import { JoinChannel, type JoinRequest } from "../../../src/additions/auto-join/protocol.ts";
 import { silentLogger } from "../../../src/base/log.ts";
 import { attempt, type Task, TaskScope } from "../../../src/io/task.ts";
-import { EvictedData } from "../../../src/server/auto-join/evicted-data.ts";
-import { JoinChannel, type JoinRequest } from "../../../src/server/auto-join/protocol.ts";
 import type { MemberRecord } from "../../../src/state/members.ts";
 import { memberPaths } from "../../../src/storage/data-dir.ts";
 import type { HealthReport } from "../../../src/wire/generated/messages/quorate.ts";
@@ -46,7 +46,7 @@ function assertWaits(cluster: TestCluster, host: Host, reason: RegExp): void {
   assert.match(host.waitReason, reason);
 }
 
-const idsOf = ({ member }: Host): bigint[] => member!.members.all().map(({ id }) => id);
+const idsOf = ({ member }: Host): bigint[] => member!.state.members.all().map(({ id }) => id);
 
 const evictedPaths = ({ machine, options }: Host): string[] =>
   new EvictedData(machine.disk, options).list();
@@ -325,7 +325,7 @@ test("a removed member returns only after its data was deleted", () => {
   const { id } = m3.member!;
   m3.kill();
   cluster.world.runFor(100);
-  m1.member!.membership.remove(id, () => {});
+  m1.member!.cluster.membership.remove(id, () => {});
   assert.ok(cluster.autoJoin.awaitHealed());
   m3.start();
   assert.ok(cluster.world.runUntil(() => !m3.isUp, 10_000));
@@ -338,7 +338,8 @@ test("a removed member returns only after its data was deleted", () => {
 
 test("a joiner whose ID is removed before it starts generates a new ID", () => {
   const [cluster, m1, , , m4] = bootstrapped(3, 1);
-  const { members, membership } = m1.member!;
+  const { members } = m1.member!.state;
+  const { membership } = m1.member!.cluster;
   m4.start();
   assert.ok(cluster.world.runUntil(() => members.confState().learners.length > 0, 20_000));
   m4.kill();
@@ -352,7 +353,9 @@ test("a joiner whose ID is removed before it starts generates a new ID", () => {
 
 test("a learner that an operator has added is not promoted", () => {
   const [cluster, m1, m2] = bootstrapped(1, 1);
-  const { members, membership, clusterId } = m1.member!;
+  const { members } = m1.member!.state;
+  const { membership } = m1.member!.cluster;
+  const { clusterId } = m1.member!;
   membership.add([urlOf(2n)], /* isLearner */ true, () => {});
   cluster.world.runFor(100);
   const memberId = members.confState().learners[0]!;
@@ -396,7 +399,7 @@ test("a sole founder that was removed and wiped does not bootstrap a second clus
   const { id } = m1.member!;
   m1.wipe();
   cluster.world.runFor(6000);
-  m2.member!.membership.remove(id, () => {});
+  m2.member!.cluster.membership.remove(id, () => {});
   assert.ok(cluster.autoJoin.awaitHealed());
   m1.start();
   cluster.world.runFor(6000);
@@ -425,7 +428,8 @@ test("a founder that was removed between preparing and starting joins under a ne
   m3.kill();
   assert.ok(!m3.hasWal);
   cluster.world.runFor(6000);
-  const { members, membership } = m1.member!;
+  const { members } = m1.member!.state;
+  const { membership } = m1.member!.cluster;
   membership.remove(members.all().find(({ name }) => name === "m3")!.id, () => {});
   assert.ok(cluster.autoJoin.awaitHealed());
   m3.start();
@@ -447,7 +451,7 @@ test("a learner that cannot be promoted logs the reason", () => {
   const warnings: string[] = [];
   cluster.log = { ...silentLogger, warn: (text) => void warnings.push(text) };
   m2.start();
-  const self = () => m2.member?.members.find(m2.member.id);
+  const self = () => m2.member?.state.members.find(m2.member.id);
   assert.ok(cluster.world.runUntil(() => self()?.name === "m2", 20_000));
   assert.ok(self()!.isLearner);
   cluster.world.network.isolate(2n);
@@ -533,7 +537,7 @@ for (const walDir of [undefined, "/data/wal"]) {
       assert.ok(disk.list(wal).some((name) => name.endsWith(".wal")));
     }
     let report: HealthReport | undefined;
-    m1.member!.health.report("admin", (result) => {
+    m1.member!.additions.health.report("admin", (result) => {
       assert.ok("status" in result);
       report = result;
     });
@@ -599,7 +603,7 @@ test("a member rejoins even if its replacement was never added", () => {
   const { id } = m3.member!;
   m3.kill();
   cluster.world.runFor(6000);
-  m1.member!.membership.evict(id, () => {});
+  m1.member!.cluster.membership.evict(id, () => {});
   assert.ok(cluster.autoJoin.awaitHealed());
   // The record of the eviction must survive a restart.
   for (const host of [m1, m2]) host.crash();
@@ -617,7 +621,7 @@ test("an evicted member stays out after an operator has removed its replacement"
   const { id } = m3.member!;
   cluster.autoJoin.rebootAndToggleMount(m3);
   cluster.world.runFor(6000);
-  m1.member!.membership.remove(id, () => {});
+  m1.member!.cluster.membership.remove(id, () => {});
   assert.ok(cluster.autoJoin.awaitHealed());
   m3.start();
   assert.ok(cluster.world.runUntil(() => !m3.isUp, 10_000));
@@ -643,16 +647,16 @@ test("an evicted member keeps its data in place while there is no quorum or no d
 
 test("no data is given up while too few of the other members have usable data", (context) => {
   const [cluster, m1, m2, m3] = bootstrapped(3);
-  const { health } = m2.member!;
-  const report = { ...health.localReport(), quarantined: true };
+  const { local } = m2.member!.additions;
+  const report = { ...local.report(), quarantined: true };
   const ids = idsOf(m1);
-  let quarantine = context.mock.method(health, "localReport", () => report);
+  let quarantine = context.mock.method(local, "report", () => report);
   toggleMounts(cluster, m3);
   assertWaits(cluster, m3, /too few members have usable data/);
   assert.deepEqual(idsOf(m1), ids);
   quarantine.mock.restore();
   assertHeals(cluster);
-  quarantine = context.mock.method(health, "localReport", () => report);
+  quarantine = context.mock.method(local, "report", () => report);
   toggleMounts(cluster, m3);
   cluster.world.runFor(10_000);
   assert.equal(cluster.autoJoin.rejoinCount, 0);
@@ -696,7 +700,8 @@ test("a learner that dies while joining makes way for the next joiner, and can r
 
 test("a learner that an operator has added is neither removed nor replaced", () => {
   const [cluster, m1, m2, m3] = bootstrapped(1, 2);
-  const { members, membership } = m1.member!;
+  const { members } = m1.member!.state;
+  const { membership } = m1.member!.cluster;
   membership.add([urlOf(2n)], /* isLearner */ true, () => {});
   cluster.world.runFor(40_000);
   const { learners } = members.confState();

@@ -20,7 +20,7 @@ function fill(
   values: Map<string, string>,
   round: number,
 ): void {
-  for (let i = 0; !member.maintenance.auto.isRunning; i++) {
+  for (let i = 0; !member.maintenance.scheduler.auto.isRunning; i++) {
     assert.ok(i < 10_000, "auto-maintenance never started");
     const key = `k${i % 40}`;
     const value = `${round}.${i} `.padEnd(600, "v");

@@ -59,8 +59,9 @@ test("if the leader fails during an action, the next leader continues auto-maint
   let interruptedCount = 0;
   for (let round = 0; round < 6; round++) {
     const leader = awaitLeader(cluster);
-    for (let i = 0; !leader.maintenance.auto.isRunning && i < 5000; i++) fill(cluster, leader, 1);
-    if (leader.maintenance.auto.isRunning) interruptedCount++;
+    for (let i = 0; !leader.maintenance.scheduler.auto.isRunning && i < 5000; i++)
+      fill(cluster, leader, 1);
+    if (leader.maintenance.scheduler.auto.isRunning) interruptedCount++;
     const node = cluster.numberOf(leader);
     cluster.crash(node);
     const next = awaitLeader(cluster);
@@ -113,7 +114,7 @@ test("auto-maintenance and an operator's cron job do not interfere", () => {
       results.push(error?.message ?? "done");
     };
     const waiter = { fail: record, settle: record.bind(null, null) };
-    member.admission.writeInternal(RequestField.Compaction, body, waiter);
+    member.admission.chain.writeInternal(RequestField.Compaction, body, waiter);
     member.backend.defragment(record);
     // Keep writing while both are in progress.
     fill(cluster, member, 300);
@@ -121,7 +122,9 @@ test("auto-maintenance and an operator's cron job do not interfere", () => {
   cluster.world.runFor(HOUR_MS);
   assert.ok(results.length === 48 && results.every((result) => result === "done"), `${results}`);
   assert.deepEqual(cluster.failures, []);
-  const failed = member.maintenance.auto.events.filter(({ result }) => result.startsWith("failed"));
+  const failed = member.maintenance.scheduler.auto.events.filter(({ result }) =>
+    result.startsWith("failed"),
+  );
   assert.deepEqual(failed, []);
   assert.ok(countActions(member, "compact") >= 1);
   assertMaintained(cluster);

@@ -17,7 +17,7 @@ function assertMaintained(run: GrowthWorkload): void {
   assert.deepEqual(run.errors, [], "a write was rejected");
   for (const member of run.cluster.running) {
     assert.equal(member.state.alarms.isActive(AlarmType.NOSPACE), false);
-    const failed = member.maintenance.auto.events.filter(({ result }) =>
+    const failed = member.maintenance.scheduler.auto.events.filter(({ result }) =>
       result.startsWith("failed"),
     );
     assert.deepEqual(failed, []);
@@ -53,14 +53,14 @@ test("without auto-maintenance, the same workloads fill the quota", () => {
   for (let day = 0; day < DAYS && run.errors.length === 0; day++)
     run.simulateDay(/* services */ 40);
   assert.match(run.errors[0] ?? "", /database space exceeded/);
-  assert.deepEqual(run.cluster.running[0]!.maintenance.auto.events, []);
+  assert.deepEqual(run.cluster.running[0]!.maintenance.scheduler.auto.events, []);
 });
 
 test("observe mode reports actions without performing them", () => {
   const run = new GrowthWorkload(4, 1, { autoMaintenance: "observe" });
   for (let day = 0; day < 4; day++) run.simulateDay(/* services */ 40);
   const [member] = run.cluster.running;
-  const { events } = member!.maintenance.auto;
+  const { events } = member!.maintenance.scheduler.auto;
   assert.ok(events.some(({ action, result }) => action === "compact" && result === "observed"));
   assert.ok(events.every(({ result }) => result === "observed"));
   assert.equal(member!.mvcc.compactRevision, -1);

@@ -4,14 +4,14 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { attempt } from "../../../src/io/task.ts";
 import {
   readCatalog,
   selectTimeline,
   type Timeline,
-} from "../../../src/server/backup/archive-catalog.ts";
-import { findRestorable } from "../../../src/server/backup/listing.ts";
-import { recover } from "../../../src/server/backup/restore.ts";
+} from "../../../src/additions/backup/archive-catalog.ts";
+import { findRestorable } from "../../../src/additions/backup/listing.ts";
+import { recover } from "../../../src/additions/backup/restore.ts";
+import { attempt } from "../../../src/io/task.ts";
 import type { BackupOptions } from "../../../src/server/options.ts";
 import { CONTINUOUS_BACKUP, keysOf, SimBucket } from "../../simulation/features/archive.ts";
 import type { SimDisk } from "../../simulation/sim-disk.ts";
@@ -84,12 +84,13 @@ class Site {
   }
 
   requestBackup(): void {
-    const { tasks, backups } = this.cluster.member(1);
+    const { tasks } = this.cluster.member(1);
+    const { backups } = this.cluster.member(1).additions;
     tasks.spawn("backup request", attempt(backups!.takeNow()));
   }
 
   health(at = 1) {
-    return this.cluster.member(at).backups!.health();
+    return this.cluster.member(at).additions.backups!.health();
   }
 }
 

@@ -4,7 +4,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { readCatalog, recoverableRanges } from "../../../src/server/backup/archive-catalog.ts";
+import { readCatalog, recoverableRanges } from "../../../src/additions/backup/archive-catalog.ts";
 import type { State } from "../../../src/state/state.ts";
 import { encodeCompactionEntry } from "../../../src/wire/generated/messages/quorate.ts";
 import { encodeAuthRoleAddRequest } from "../../../src/wire/generated/messages/rpc-auth.ts";
@@ -32,7 +32,7 @@ function write(cluster: TestCluster, random: SimRandom, creations: Creation[]): 
   if (running.length === 0) return;
   const member = running[random.below(running.length)]!;
   const propose = (field: number, body: Uint8Array, exists?: Creation["exists"]): void => {
-    member.admission.writeInternal(field, body, {
+    member.admission.chain.writeInternal(field, body, {
       settle: ({ index, error }) => void (exists && !error && creations.push({ index, exists })),
       fail() {},
     });

@@ -59,7 +59,7 @@ function assertRepaired(cluster: TestCluster, node: number): void {
   const isRepaired = (): boolean =>
     diskOf(cluster, node).exists(`${DATABASE}.corrupted.old`) &&
     !cluster.member(node).status.isQuarantined &&
-    cluster.member(node).scrubber.lastCompletedMs > 0;
+    cluster.member(node).integrity.scrubber.lastCompletedMs > 0;
   assert.ok(cluster.until(isRepaired), "the member was not repaired");
   assert.ok(cluster.awaitReady());
   cluster.put(cluster.member(node), "after", "repair");
@@ -181,7 +181,7 @@ function withQuarantined(): { cluster: TestCluster; node: number; allowRepair: (
   cluster.stop(node);
   flipBitIn(diskOf(cluster, node), VALUE_TO_CORRUPT, 1001);
   cluster.start(node);
-  assert.ok(cluster.until(() => cluster.member(node).repair !== undefined));
+  assert.ok(cluster.until(() => cluster.member(node).integrity.quarantine.phase === "repairing"));
   const allowRepair = (): void => {
     for (const backend of backends) Reflect.deleteProperty(backend, "openSnapshot");
   };
@@ -235,7 +235,7 @@ test("while a member is quarantined, changes that rely on its copy are rejected"
   const { cluster, node, allowRepair } = withQuarantined();
   // Connections count only after 5 s.
   cluster.world.runFor(6000);
-  const { membership, leadership } = cluster.leader!;
+  const { membership, leadership } = cluster.leader!.cluster;
   const { id } = cluster.member(node);
   const healthy = cluster.running.find((member) => member !== cluster.leader && member.id !== id)!;
   const remove = () => resultOf(cluster, (done) => membership.remove(healthy.id, done));
@@ -260,7 +260,7 @@ test("a removal is rejected even if the quarantine began a moment ago", () => {
   const [corrupted, healthy] = cluster.running.filter((member) => member !== cluster.leader);
   flipBitIn(diskOf(cluster, cluster.numberOf(corrupted!)), VALUE_TO_CORRUPT, 1001);
   assert.throws(() => cluster.read(corrupted!, "key100"), CorruptionError);
-  const { membership } = cluster.leader!;
+  const { membership } = cluster.leader!.cluster;
   assert.equal(
     resultOf(cluster, (done) => membership.remove(healthy!.id, done)),
     Errors.Unhealthy,
@@ -411,7 +411,8 @@ test("a restore with a revision bump causes no quarantine after a shutdown or a 
 
 async function probe(member: Member, path: string): Promise<number> {
   const request = { method: "GET", path, query: new URLSearchParams() } as HttpRequest;
-  return (await new HealthChecks(member, silentLogger).handle(request))!.status;
+  const source = { ...member, reads: member.replication.reads };
+  return (await new HealthChecks(source, silentLogger).handle(request))!.status;
 }
 
 test("a quarantined member is live, but neither ready nor healthy", async () => {
@@ -426,7 +427,7 @@ test("a single member exits with the remedy, and does so again at startup", () =
   const cluster = filledCluster(1);
   flipBitIn(diskOf(cluster, 1), VALUE_TO_CORRUPT, 1001);
   assert.throws(() => {
-    cluster.member(1).scrubber.start();
+    cluster.member(1).integrity.scrubber.start();
     cluster.world.runFor(60_000);
   }, /db.corrupted is corrupted.*etcdutl recover/);
   cluster.kill(1);
@@ -454,13 +455,14 @@ test("shutdown writes no freelist, in which a flipped bit would go undetected", 
 test("the scrub is rate-limited, reports its progress, and does not block a defragmentation", () => {
   const cluster = filledCluster(1);
   const member = cluster.member(1);
-  const { scrubber, backend } = member;
+  const { scrubber } = member.integrity;
+  const { backend } = member;
   cluster.delete(member, "key", "kez");
   assert.ok(cluster.awaitResponses());
   scrubber.start();
   assert.ok(cluster.until(() => scrubber.progress < 1 && scrubber.progress > 0));
   const completedMs = scrubber.lastCompletedMs;
-  member.defragmenter.request(() => {});
+  member.maintenance.defragmenter.request(() => {});
   assert.equal(backend.readTxCount, 1);
   assert.ok(cluster.until(() => scrubber.lastCompletedMs > completedMs));
   assert.equal(scrubber.progress, 1);

@@ -119,7 +119,9 @@ class Outage {
       return "serves";
     }
     return (
-      this.errors.get(1) ?? cluster.node(1).waitReason ?? `${cluster.member(1).repair?.lastError}`
+      this.errors.get(1) ??
+      cluster.node(1).waitReason ??
+      cluster.member(1).integrity.report().repairError
     );
   }
 
@@ -131,7 +133,7 @@ class Outage {
   }
 
   get repairs(): string {
-    const events = this.cluster.member(1).events.list();
+    const events = this.cluster.member(1).additions.events.list();
     return events.flatMap(({ kind, text }) => (kind === "repair" ? text : [])).join("\n");
   }
 }

@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { EvictedData } from "../../../src/server/auto-join/evicted-data.ts";
+import { EvictedData } from "../../../src/additions/auto-join/evicted-data.ts";
 import { ALL_RECORDS, Records } from "../../../src/storage/local-record-table.ts";
 import {
   contentOfRecord,

@@ -106,7 +106,7 @@ test("periodic retention needs a quota for one period of history, not for two", 
   // A period's pages take 60% of the quota, and the schedule compacts only once per period.
   const cluster = clusterWithRetention({ mode: "periodic", periodMs: 10_000 });
   overwrite(cluster, 400, 125);
-  assert.ok(!cluster.leader!.maintenance.auto.isRetentionCutShort);
+  assert.ok(!cluster.leader!.maintenance.scheduler.auto.isRetentionCutShort);
   assert.deepEqual(cluster.failures, []);
 });
 
@@ -120,17 +120,19 @@ for (const setting of [
     overwrite(cluster, 120, 0);
     assert.ok(backend.sizeInUseBytes + backend.uncommittedBytes > 0.5 * QUOTA_BYTES);
     assert.equal(mvcc.compactRevision, -1);
-    assert.ok(!maintenance.auto.isRetentionCutShort);
+    assert.ok(!maintenance.scheduler.auto.isRetentionCutShort);
 
     overwrite(cluster, 480, 0);
     assert.deepEqual(cluster.failures, []);
     assert.ok(!cluster.running.some(hasAlarm));
     const keptCount = mvcc.currentRevision - mvcc.compactRevision;
     assert.ok(keptCount >= 100, `only ${keptCount} revisions are left`);
-    assert.ok(maintenance.auto.isRetentionCutShort);
+    assert.ok(maintenance.scheduler.auto.isRetentionCutShort);
 
     cluster.putMany(cluster.leader!, 300);
-    assert.ok(cluster.world.runUntil(() => !maintenance.auto.isRetentionCutShort, TIMEOUT_MS));
+    assert.ok(
+      cluster.world.runUntil(() => !maintenance.scheduler.auto.isRetentionCutShort, TIMEOUT_MS),
+    );
   });
 }
 
@@ -191,7 +193,7 @@ test("a put that exceeds the quota at apply time succeeds, and NOSPACE is raised
   const seen: unknown[] = [];
   const record = (error: unknown): void => void seen.push(error);
   const waiter = { settle: ({ error }: ApplyOutcome) => record(error), fail: record };
-  follower.admission.writeInternal(RequestField.Put, request, waiter);
+  follower.admission.chain.writeInternal(RequestField.Put, request, waiter);
   assert.ok(cluster.until(() => seen.length > 0 && follower.status.alarms.length > 0));
   assert.deepEqual(seen, [null]);
 });

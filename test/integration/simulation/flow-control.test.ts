@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { Member } from "../../../src/server/member/member.ts";
+import type { FullMember } from "../../../src/additions/member.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
 import { encodePutRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
 import { encodeCompactionRequest } from "../../../src/wire/generated/messages/rpc-txn.ts";
@@ -26,7 +26,7 @@ const ALLOWANCE_BYTES = 100_000;
 /** Clients that write through the leader, which compacts once per period as Kubernetes does. */
 class Load {
   readonly cluster: TestCluster;
-  readonly leader: Member;
+  readonly leader: FullMember;
   #writeCount = 0;
   #previousRevision = 1;
 
@@ -42,7 +42,7 @@ class Load {
     for (let client = 0; client < CLIENTS; client++) this.#write(`key${client}`);
   }
 
-  get followers(): Member[] {
+  get followers(): FullMember[] {
     return this.cluster.running.filter((member) => member !== this.leader);
   }
 
@@ -57,7 +57,7 @@ class Load {
   compact(): void {
     const request = encodeCompactionRequest({ revision: this.#previousRevision });
     const waiter = { settle() {}, fail() {} };
-    this.leader.admission.writeInternal(RequestField.Compaction, request, waiter);
+    this.leader.admission.chain.writeInternal(RequestField.Compaction, request, waiter);
     this.#previousRevision = this.leader.mvcc.currentRevision;
   }
 
@@ -73,7 +73,7 @@ class Load {
   }
 
   /** Makes deleting so slow on `member` that it manages only this many records per second. */
-  limitDeletions(member: Member, perSecond: number): void {
+  limitDeletions(member: FullMember, perSecond: number): void {
     const { world } = this.cluster;
     world.machine(BigInt(this.cluster.numberOf(member))).clock.loopIterationMs = 2;
     const { compaction } = member.state;
@@ -92,7 +92,7 @@ class Load {
 test("writes are not slowed down while compaction keeps up", () => {
   const load = new Load(1);
   assert.ok(load.run(4) > 90);
-  assert.equal(load.leader.writeQueue.waitedSeconds.value, 0);
+  assert.equal(load.leader.admission.writeQueue.waitedSeconds.value, 0);
 });
 
 test("writes settle at the rate that compaction sustains, while small writes do not wait", () => {
@@ -104,8 +104,8 @@ test("writes settle at the rate that compaction sustains, while small writes do 
   const rate = load.run(4);
   assert.ok(rate > 25 && rate < 45, `${rate} writes per second`);
   load.compact();
-  assert.ok(cluster.until(() => leader.writeQueue.sizeBytes > 0));
-  const { compactionDebt, writeSlowdownPercent } = leader.health.localReport();
+  assert.ok(cluster.until(() => leader.admission.writeQueue.sizeBytes > 0));
+  const { compactionDebt, writeSlowdownPercent } = leader.additions.local.report();
   assert.ok(compactionDebt > 0 && writeSlowdownPercent > 0);
   let isWritten = false;
   cluster.put(leader, "lease", "small", () => {
@@ -114,7 +114,7 @@ test("writes settle at the rate that compaction sustains, while small writes do 
   assert.ok(cluster.world.runUntil(() => isWritten, 20));
 });
 
-const FOLLOWER_FAULTS: Readonly<Record<string, (load: Load, follower: Member) => void>> = {
+const FOLLOWER_FAULTS: Readonly<Record<string, (load: Load, follower: FullMember) => void>> = {
   "in debt": (load, follower) => load.limitDeletions(follower, 1),
   "whose apply lags": (_, { backend, clock }) => {
     Object.defineProperty(backend, "isOverloaded", { get: () => true });
@@ -129,8 +129,8 @@ for (const [condition, inject] of Object.entries(FOLLOWER_FAULTS)) {
     load.run(2);
     inject(load, follower!);
     load.run(1);
-    assert.ok(follower!.flowControl.slowdown > 0);
-    assert.equal(load.leader.writeQueue.waitedSeconds.value, 0);
+    assert.ok(follower!.admission.flowControl.slowdown > 0);
+    assert.equal(load.leader.admission.writeQueue.waitedSeconds.value, 0);
   });
 }
 
@@ -142,12 +142,12 @@ test("a follower applies entries no faster than it compacts, and catches up afte
   load.limitDeletions(follower, 20);
   for (let period = 0; period < 6; period++) {
     assert.ok(load.run(1) > 90);
-    const { compactionDebt } = follower.health.localReport();
+    const { compactionDebt } = follower.additions.local.report();
     assert.ok(compactionDebt < 3.5 * ALLOWANCE_BYTES, `a debt of ${compactionDebt} bytes`);
   }
   const revision = leader.mvcc.currentRevision;
   assert.ok(follower.mvcc.currentRevision < revision - 100);
-  assert.ok(follower.compactor.metrics.applyPauseSeconds.value > 1);
+  assert.ok(follower.maintenance.compactor.metrics.applyPauseSeconds.value > 1);
   Reflect.deleteProperty(follower.state.compaction, "step");
   assert.ok(cluster.until(() => follower.mvcc.currentRevision >= revision));
 });
@@ -157,7 +157,8 @@ test("a follower's history does not outgrow its memory budget during a compactio
   const { cluster, leader } = load;
   const follower = load.followers[0]!;
   load.run(2);
-  const { mvcc, memory } = follower;
+  const { mvcc } = follower;
+  const { memory } = follower.admission;
   memory.maxHistoryBytes = 1000;
   load.limitDeletions(follower, 20);
   const maxBytes = mvcc.historyMemoryBytes + memory.maxHistoryBytes;
@@ -172,22 +173,24 @@ test("a leader whose compaction is behind delays writes, and never pauses applyi
   const load = new Load(1);
   const { leader } = load;
   load.run(2);
-  leader.memory.maxHistoryBytes = 1000;
+  leader.admission.memory.maxHistoryBytes = 1000;
   load.limitDeletions(leader, 1);
   load.run(3);
-  assert.ok(leader.writeQueue.waitedSeconds.value > 0);
-  assert.equal(leader.compactor.metrics.applyPauseSeconds.value, 0);
+  assert.ok(leader.admission.writeQueue.waitedSeconds.value > 0);
+  assert.equal(leader.maintenance.compactor.metrics.applyPauseSeconds.value, 0);
 });
 
 test("a slow WAL is not apply lag", () => {
   const { cluster, followers } = new Load(3);
   cluster.world.machine(BigInt(cluster.numberOf(followers[0]!))).disk.syncMs = [600, 600];
-  assert.ok(!cluster.world.runUntil(() => followers[0]!.flowControl.slowdown > 0, PERIOD_MS));
+  assert.ok(
+    !cluster.world.runUntil(() => followers[0]!.admission.flowControl.slowdown > 0, PERIOD_MS),
+  );
 });
 
 test("slight pressure costs little, even if it began while the member was idle", () => {
   const load = new Load(1);
-  Object.assign(load.leader.flowControl, { slowdown: 0.2, tick() {} });
+  Object.assign(load.leader.admission.flowControl, { slowdown: 0.2, tick() {} });
   const rate = load.run(1);
   assert.ok(rate > 75, `${rate} writes per second`);
 });
@@ -230,7 +233,8 @@ test("a snapshot whose client has stopped reading is aborted once it holds back 
 test("earlier debt does not keep writes slow while a compaction waits for a reader", () => {
   const load = new Load(1);
   const { cluster, leader } = load;
-  const { mvcc, state, flowControl } = leader;
+  const { mvcc, state } = leader;
+  const { flowControl } = leader.admission;
   load.run(2);
   load.limitDeletions(leader, 40);
   load.run(1);
@@ -255,7 +259,7 @@ test("a queued put that its client has canceled does not undo the client's next 
   put("awaited");
   const canceled = put("canceled");
   cluster.world.runFor(100);
-  assert.ok(leader.writeQueue.sizeBytes > 2 * VALUE.length);
+  assert.ok(leader.admission.writeQueue.sizeBytes > 2 * VALUE.length);
   canceled.isCanceled = true;
   cluster.delete(leader, "canceled", "");
   assert.ok(cluster.awaitResponses());

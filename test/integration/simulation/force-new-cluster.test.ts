@@ -15,7 +15,7 @@ async function assertContinuesAlone(cluster: TestCluster, node: number): Promise
   assert.ok(cluster.awaitReady());
   assert.equal(cluster.read(member, "k"), "v");
   assert.deepEqual(
-    member.members.all().map(({ id }) => id),
+    member.state.members.all().map(({ id }) => id),
     [member.id],
   );
 }
@@ -54,7 +54,7 @@ test("an uncommitted removal of the remaining member is dropped", async () => {
   cluster.put(leader, "k", "v");
   assert.ok(cluster.awaitResponses());
   cluster.world.network.isolate(BigInt(node));
-  leader.membership.remove(leader.id, () => {});
+  leader.cluster.membership.remove(leader.id, () => {});
   cluster.world.runFor(500);
   for (const peer of [1, 2, 3]) cluster.kill(peer);
   await assertContinuesAlone(cluster, node);
@@ -64,7 +64,7 @@ test("a member that has been removed cannot force a new cluster", async () => {
   const cluster = TestCluster.started({ size: 2, options: { strictReconfigCheck: false } });
   cluster.elect(2);
   const removed = cluster.member(2);
-  removed.membership.remove(removed.id, () => {});
+  removed.cluster.membership.remove(removed.id, () => {});
   assert.ok(cluster.until(() => cluster.removed.has(removed)));
   await assert.rejects(runForceNewCluster(cluster, 2), /has been permanently removed/);
 });
@@ -87,7 +87,9 @@ test("a WAL that is older than its database is rejected and left unchanged", asy
 
 /** Adds a member to member 1's cluster, and starts it as member 2. */
 function join(cluster: TestCluster, isLearner: boolean): void {
-  const { membership, members, clusterId } = cluster.member(1);
+  const { membership } = cluster.member(1).cluster;
+  const { members } = cluster.member(1).state;
+  const { clusterId } = cluster.member(1);
   let memberId = 0n;
   membership.add([urlOf(2n)], isLearner, (_, added) => {
     memberId = added.id;
@@ -147,7 +149,7 @@ test("a restored member whose peers never start can force a new cluster", async 
   const member = cluster.start(1);
   assert.ok(cluster.awaitReady());
   assert.equal(cluster.read(member, "old0"), "18");
-  assert.equal(member.members.all().length, 1);
+  assert.equal(member.state.members.all().length, 1);
 });
 
 test("a forced cluster rejects an old member that joined while the survivor was down", async () => {
@@ -155,7 +157,9 @@ test("a forced cluster rejects an old member that joined while the survivor was 
   cluster.world.runFor(6000);
   cluster.kill(1);
   assert.ok(cluster.until(() => cluster.leader !== undefined));
-  const { membership, members, clusterId } = cluster.leader!;
+  const { membership } = cluster.leader!.cluster;
+  const { members } = cluster.leader!.state;
+  const { clusterId } = cluster.leader!;
   let memberId = 0n;
   membership.add([urlOf(4n)], /* isLearner */ false, (_, added) => {
     memberId = added.id;

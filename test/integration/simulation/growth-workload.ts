@@ -109,7 +109,7 @@ export class GrowthWorkload {
       settle: (o: { error: Failure | null }) => fail(o.error),
       fail,
     };
-    this.cluster.leader!.admission.writeInternal(field, body, waiter);
+    this.cluster.leader!.admission.chain.writeInternal(field, body, waiter);
   }
 
   #measure(): void {
@@ -133,7 +133,7 @@ export class GrowthWorkload {
     const lines = [`${name}: ${summary}`];
     for (const [index, member] of this.cluster.running.entries()) {
       lines.push(`member ${index + 1}: file ${kib(member.backend.sizeBytes)}`);
-      for (const event of member.maintenance.auto.events) {
+      for (const event of member.maintenance.scheduler.auto.events) {
         const day = ((event.unixMs - firstMs(member)) / DAY_MS).toFixed(1);
         const sizes = `${kib(event.bytesBefore)} → ${kib(event.bytesAfter)}`;
         lines.push(`  +${day} d ${event.action} ${event.result}: ${sizes}, ${event.reason}`);
@@ -144,10 +144,10 @@ export class GrowthWorkload {
 }
 
 function firstMs(member: Member): number {
-  return member.maintenance.auto.events[0]?.unixMs ?? 0;
+  return member.maintenance.scheduler.auto.events[0]?.unixMs ?? 0;
 }
 
 export function countActions(member: Member, action: string): number {
-  const { events } = member.maintenance.auto;
+  const { events } = member.maintenance.scheduler.auto;
   return events.filter((event) => event.action === action && event.result === "done").length;
 }

@@ -95,7 +95,9 @@ test("restored members do not contact an old member with another ID, which could
     size: 3,
     options: { strictReconfigCheck: false },
   });
-  const { membership, members, clusterId } = cluster.member(2);
+  const { membership } = cluster.member(2).cluster;
+  const { members } = cluster.member(2).state;
+  const { clusterId } = cluster.member(2);
   for (const node of [3, 1]) {
     const { id } = cluster.member(node);
     assert.ok(cluster.until(() => cluster.leader !== undefined));
@@ -169,7 +171,9 @@ test("two restored members that have never run at the same time elect a leader",
 
 /** Adds node 4 through m2, and starts it. */
 function addFourth(cluster: TestCluster): void {
-  const { membership, members, clusterId } = cluster.member(2);
+  const { membership } = cluster.member(2).cluster;
+  const { members } = cluster.member(2).state;
+  const { clusterId } = cluster.member(2);
   let memberId = 0n;
   membership.add([urlOf(4n)], /* isLearner */ false, (_, added) => {
     memberId = added.id;
@@ -190,8 +194,8 @@ test("a member that was once restored forms a quorum with one that joined during
   put(cluster, "during");
   addFourth(cluster);
   const { id } = cluster.member(1);
-  cluster.member(2).membership.remove(id, () => {});
-  assert.ok(cluster.until(() => cluster.member(4).members.isRemoved(id)));
+  cluster.member(2).cluster.membership.remove(id, () => {});
+  assert.ok(cluster.until(() => cluster.member(4).state.members.isRemoved(id)));
   for (const node of [1, 2]) cluster.kill(node);
   cluster.start(3);
   put(cluster, "after");
@@ -239,6 +243,6 @@ test("a member that is added after a restore rejects an old member too", () => {
   const network = cluster.world.network.networkOf(4n)!;
   assert.equal(network.activeSinceMs(old.id), undefined);
   assert.notEqual(network.activeSinceMs(cluster.member(1).id), undefined);
-  const contact = added.peerStatus.lastContact(old.id);
+  const contact = added.cluster.peerStatus.lastContact(old.id);
   assert.equal(contact?.report, undefined);
 });

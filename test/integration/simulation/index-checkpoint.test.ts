@@ -54,12 +54,12 @@ class Fixture {
     const warn = (message: string): number => this.warnings.push(message);
     this.cluster.log = { ...silentLogger, info, warn };
     this.member = this.cluster.start(1);
-    assert.ok(this.world.runUntil(() => this.member.reads.isReady, TIMEOUT_MS));
+    assert.ok(this.world.runUntil(() => this.member.replication.reads.isReady, TIMEOUT_MS));
   }
 
   propose(field: number, body: Uint8Array): void {
     let isDone = false;
-    this.member.admission.writeInternal(field, body, {
+    this.member.admission.chain.writeInternal(field, body, {
       settle: () => {
         isDone = true;
       },
@@ -354,7 +354,7 @@ test("a shutdown during a compaction writes a checkpoint", () => {
   const { compaction } = fixture.member.state;
   const { revision } = fixture.member.status;
   const body = encodeCompactionRequest({ revision });
-  fixture.member.admission.writeInternal(RequestField.Compaction, body, {
+  fixture.member.admission.chain.writeInternal(RequestField.Compaction, body, {
     settle() {},
     fail() {},
   });

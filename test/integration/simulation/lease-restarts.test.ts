@@ -22,7 +22,7 @@ for (const size of [1, 3]) {
         cluster.world.runFor(RESTART_EVERY_MS);
         const { leader } = cluster;
         const requestedMs = cluster.world.nowMs;
-        leader?.leaseClock.renew(2n, {
+        leader?.leases.clock.renew(2n, {
           renewed: (ttl) => {
             if (ttl > 0) renewedMs = requestedMs;
           },

@@ -167,7 +167,8 @@ test("a slow renewal neither delays other clients nor overstates the TTL of late
   cluster.grant(leader, 4n, 2);
   assert.ok(cluster.awaitResponses());
   // The first lease behaves like one that has expired and waits for its revocation.
-  const { leaseClock, clock } = leader;
+  const { clock: leaseClock } = leader.leases;
+  const { clock } = leader;
   const revokedMs = clock.monotonicMs() + 3000;
   const renewNow = leaseClock.renew.bind(leaseClock);
   leaseClock.renew = (id, renewal) => {
@@ -208,7 +209,7 @@ test("rejected watch requests on one stream share one wait to catch up with the 
     ],
     [RequestField.AuthEnable, new Uint8Array(0)],
   ] as const) {
-    leader.admission.writeInternal(field, body, { settle() {}, fail: assert.ifError });
+    leader.admission.chain.writeInternal(field, body, { settle() {}, fail: assert.ifError });
   }
   assert.ok(cluster.until(() => follower.auth.isEnabled));
   let rejectedCount = 0;

@@ -163,7 +163,7 @@ for (const [role, ttl] of [
       const call = new FakeStream(onResponse, {}, "root");
       const body = encodeLeaseKeepAliveRequest({ id: 1n });
       // Make the leader confirm its leadership, instead of responding immediately.
-      t.mock.method(member.leaseClock, "hasRecentQuorum", () => false, { times: 1 });
+      t.mock.method(member.leases.clock, "hasRecentQuorum", () => false, { times: 1 });
       method.open(call).onMessage(body, 0, body.length);
       // The request has reached the peers. Their response arrives during the pause, and their later
       // messages arrive after it.

@@ -35,7 +35,7 @@ function startAndWait(cluster: TestCluster, options: Partial<MemberOptions> = {}
 /** Proposes a request and waits for the outcome. */
 function propose(world: SimWorld, member: Member, field: number, body: Uint8Array): void {
   let isDone = false;
-  member.admission.writeInternal(field, body, {
+  member.admission.chain.writeInternal(field, body, {
     settle: () => {
       isDone = true;
     },

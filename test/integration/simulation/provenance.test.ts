@@ -157,11 +157,11 @@ test("a dispute outlasts a power failure and the absence of the other member", (
   const cluster = withLagging(3, [3]);
   diverge(cluster, cluster.member(1));
   write(cluster, 20);
-  assert.ok(cluster.until(() => cluster.member(1).consistency.mayHaveDiverged));
+  assert.ok(cluster.until(() => cluster.member(1).integrity.consistency.mayHaveDiverged));
   cluster.stop(2);
   cluster.crash(1);
   const backup = { directory: "/backups", intervalMs: 5000, keepCount: 2 };
-  const { backups } = cluster.start(1, { backup });
+  const { backups } = cluster.start(1, { backup }).additions;
   cluster.start(3);
   cluster.world.runFor(SETTLE_MS);
   assert.equal(cluster.leader, cluster.member(1));
@@ -174,7 +174,7 @@ test("a corrupted record does not erase a dispute", () => {
   const cluster = withLagging(3, [3]);
   diverge(cluster, cluster.member(1));
   write(cluster, 20);
-  assert.ok(cluster.until(() => cluster.member(1).consistency.mayHaveDiverged));
+  assert.ok(cluster.until(() => cluster.member(1).integrity.consistency.mayHaveDiverged));
   cluster.stop(2);
   cluster.crash(1);
   cluster.world.machine(1n).disk.flipBit(PROVENANCE, 0);
@@ -183,7 +183,7 @@ test("a corrupted record does not erase a dispute", () => {
   // The first process rewrites the record, and the second one reads that.
   for (let start = 0; start < 2; start++) {
     if (start > 0) cluster.crash(1);
-    const { backups } = cluster.start(1, { backup });
+    const { backups } = cluster.start(1, { backup }).additions;
     cluster.world.runFor(SETTLE_MS);
     assert.equal(cluster.leader, cluster.member(1));
     assert.ok(!hasCaughtUp(cluster, 3));
@@ -201,7 +201,7 @@ test("a member with a corrupted record is trusted again once its peers have conf
   cluster.stop(1);
   const { disk } = cluster.world.machine(1n);
   overwriteFile(disk, PROVENANCE, new Uint8Array(100));
-  const { consistency } = cluster.start(1);
+  const { consistency } = cluster.start(1).integrity;
   assert.ok(consistency.mayHaveDiverged);
   assert.deepEqual(consistency.disputedBy, []);
   assert.ok(cluster.until(() => !consistency.mayHaveDiverged));
@@ -221,7 +221,7 @@ test("the recipient's objection stops a snapshot from a leader that has seen no 
   cluster.stop(2);
   diverge(cluster, cluster.member(1));
   write(cluster, 20);
-  assert.ok(cluster.until(() => cluster.member(3).consistency.mayHaveDiverged));
+  assert.ok(cluster.until(() => cluster.member(3).integrity.consistency.mayHaveDiverged));
   cluster.stop(3);
   cluster.start(2, { consistencyCheckMs: 0 });
   cluster.world.runFor(5000);
@@ -230,7 +230,7 @@ test("the recipient's objection stops a snapshot from a leader that has seen no 
   cluster.start(3);
   cluster.world.runFor(SETTLE_MS);
   assert.equal(valuesOf(cluster, 1, 3), "21");
-  assert.deepEqual(cluster.member(1).consistency.withheldFrom, [cluster.member(3).id]);
+  assert.deepEqual(cluster.member(1).integrity.consistency.withheldFrom, [cluster.member(3).id]);
 });
 
 test("a copy made before anyone noticed does not outvote the correct member", () => {

@@ -338,7 +338,7 @@ function interrupt(path: string, request: Uint8Array, changed: Buffer, willRewin
   for (const key of [changed, Buffer.from("other")])
     member.complete(Paths.KV.Put, encodePutRequest({ key }));
   state.compaction.schedule(mvcc.currentRevision, "auto-maintenance");
-  member.member.compactor.wake();
+  member.member.maintenance.compactor.wake();
   assert.equal(mvcc.pins.revoke(mvcc.compactRevision), 1);
   member.world.runFor(5000);
   assert.equal(state.compaction.current, undefined, "compaction did not finish");

@@ -29,7 +29,7 @@ function write(cluster: TestCluster, member: Member, key: string, value: string)
 function startAlone(cluster: TestCluster, at: number): Member {
   const member = cluster.start(at);
   assert.ok(cluster.until(() => cluster.isReady(member)));
-  assert.deepEqual(member.members.confState(), { voters: [member.id], learners: [] });
+  assert.deepEqual(member.state.members.confState(), { voters: [member.id], learners: [] });
   return member;
 }
 
@@ -154,12 +154,12 @@ test("with --auto-join, the old cluster cannot evict the recovered member", asyn
   const { id } = cluster.member(1);
   cluster.elect(2);
   cluster.kill(1);
-  cluster.member(2).membership.evict(id, () => {});
-  assert.ok(cluster.until(() => cluster.member(3).members.isEvicted(id)));
+  cluster.member(2).cluster.membership.evict(id, () => {});
+  assert.ok(cluster.until(() => cluster.member(3).state.members.isEvicted(id)));
   await runRecover(cluster, 1);
   const survivor = startAlone(cluster, 1);
   // A second voter that never starts leaves the survivor without a leader, so it asks around.
-  survivor.membership.add([urlOf(9n)], /* isLearner */ false, () => {});
+  survivor.cluster.membership.add([urlOf(9n)], /* isLearner */ false, () => {});
   cluster.world.runFor(30_000);
   assert.equal(survivor.status.raftStatus().lead, 0n);
   assert.equal(cluster.node(1).member, survivor);
@@ -220,7 +220,7 @@ test("the only voter needs no recovery, unless the other's removal is not commit
   cluster.onSent = ({ entries }) => {
     if (entries.some(({ type }) => type === EntryType.EntryConfChange)) cluster.diskOf(2).hang();
   };
-  leader.membership.remove(id, () => {});
+  leader.cluster.membership.remove(id, () => {});
   cluster.world.runFor(500);
   for (const at of [1, 2]) cluster.kill(at);
   const needed = await runRecover(cluster, 1);
@@ -285,7 +285,7 @@ for (const walDir of [undefined, "/wal"]) {
             // The directory belongs either to the old member or to the recovered one.
             const member = cluster.start(2);
             const isRecovered = member.status.revision > 2;
-            const { voters } = member.members.confState();
+            const { voters } = member.state.members.confState();
             assert.equal(voters.includes(member.id), isRecovered, `call ${call}`);
             outcomes.add(isRecovered ? "recovered" : "old");
             cluster.kill(2);
@@ -354,16 +354,16 @@ test("a member that a replay of the WAL would reject is probed at every URL, and
     assert.ok(cluster.until(() => isDone));
   };
   const addLearner = (at: bigint) =>
-    change((done) => first.membership.add([urlOf(at)], true, done));
+    change((done) => first.cluster.membership.add([urlOf(at)], true, done));
   // The second learner exceeds --max-learners. A replay accepts it, and then finds its URL taken.
   addLearner(8n);
   addLearner(2n);
-  const [unused, ...rejected] = first.members.confState().learners;
+  const [unused, ...rejected] = first.state.members.confState().learners;
   assert.deepEqual(rejected, []);
-  change((done) => first.membership.remove(unused!, done));
+  change((done) => first.cluster.membership.remove(unused!, done));
   addStandby(cluster, 2);
   const { id } = cluster.member(2);
-  change((done) => first.membership.update(id, [urlOf(5n)], done));
+  change((done) => first.cluster.membership.update(id, [urlOf(5n)], done));
   cluster.kill(1);
   cluster.diskOf(1).remove("/data/member/snap/db");
 
@@ -375,13 +375,14 @@ test("a member that a replay of the WAL would reject is probed at every URL, and
     probed.map(({ member, state }) => `${member.peerUrls} ${state}`),
     [`${urlOf(2n)} no quorum`, `${urlOf(5n)} unavailable`],
   );
-  assert.ok(startAlone(cluster, 1).members.isRemoved(id));
+  assert.ok(startAlone(cluster, 1).state.members.isRemoved(id));
 });
 
 test("the probe finds a quorum, or enough voters for one", () => {
   const cluster = TestCluster.started({ size: 3 });
   addStandby(cluster, 4);
-  const { clusterId, members } = cluster.member(1);
+  const { clusterId } = cluster.member(1);
+  const { members } = cluster.member(1).state;
   const records = members.all();
   const obstacleFor = (at: number): string => {
     const self = records.find(({ name }) => name === `m${at}`)!;

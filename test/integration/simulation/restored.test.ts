@@ -5,8 +5,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import type { FullMember } from "../../../src/additions/member.ts";
 import { silentLogger } from "../../../src/base/log.ts";
-import type { Member } from "../../../src/server/member/member.ts";
 import { AlarmType } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
 import { diverge } from "../../simulation/corruption.ts";
 import { backupOf, restoreMember } from "../../simulation/restoring.ts";
@@ -178,10 +178,10 @@ test("a mismatch that the next comparison does not confirm has no effect", () =>
   const { checksums } = member.mvcc;
   const original = checksums.at(0);
   checksums.set(0, original + 1);
-  assert.ok(cluster.until(() => member.consistency.mayHaveDiverged));
+  assert.ok(cluster.until(() => member.integrity.consistency.mayHaveDiverged));
   checksums.set(0, original);
   cluster.world.runFor(60_000);
-  assert.ok(!member.status.isQuarantined && !member.consistency.mayHaveDiverged);
+  assert.ok(!member.status.isQuarantined && !member.integrity.consistency.mayHaveDiverged);
   assertHealed(cluster);
 });
 
@@ -214,7 +214,7 @@ test("a member of another cluster at a failed member's address raises no alarm",
     assert.ok(created.awaitResponses() && created.awaitApplied());
     return created;
   }) as [TestCluster, TestCluster];
-  const [foreign] = other.running as [Member];
+  const [foreign] = other.running as [FullMember];
   diverge(other, foreign);
   const follower = cluster.running.find((member) => member !== cluster.leader)!;
   interceptPeerMethod(follower, "Checksums", (request, respond) =>
@@ -240,7 +240,7 @@ test("while a member runs etcd, only an outvoted member stops serving, and it ke
       for (const member of cluster.running.filter((peer) => peer !== etcd)) {
         const { members } = cluster.report(cluster.numberOf(member));
         assert.ok(members.find(({ id }) => id === diverged.id)!.diverged);
-        assert.equal(member.consistency.mayHaveDiverged, member === diverged);
+        assert.equal(member.integrity.consistency.mayHaveDiverged, member === diverged);
         assert.equal(member.status.isDisputed, member === diverged);
         assert.equal(cluster.read(member, "a") === "1", member !== diverged);
       }

@@ -1,4 +1,5 @@
-// Every scenario must pass with the real code, and fail with the mutant that it names.
+// Every scenario must pass with the real code, even on the core alone, and must fail with the
+// mutant that it names.
 
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
@@ -16,6 +17,12 @@ for (const name of readdirSync(FOLDER).filter((file) => file.endsWith(".txt"))) 
 
   test(`${name} passes`, () => {
     new Scenario().play(text);
+  });
+
+  test(`${name} passes without the additions`, () => {
+    new Scenario(({ nodes }) => {
+      for (const node of nodes) node.hasAdditions = false;
+    }).play(text);
   });
 
   if (mutantName === undefined) continue;

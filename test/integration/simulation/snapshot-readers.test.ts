@@ -60,7 +60,10 @@ function start() {
     for (let n = 0; n < 400; n++) cluster.put(leader, "other", "x".repeat(5000));
     assert.ok(cluster.awaitResponses());
     const request = encodeCompactionRequest({ revision: leader.mvcc.currentRevision });
-    leader.admission.writeInternal(RequestField.Compaction, request, { settle() {}, fail() {} });
+    leader.admission.chain.writeInternal(RequestField.Compaction, request, {
+      settle() {},
+      fail() {},
+    });
     world.runFor(10_000);
     world.network.heal();
     assert.ok(cluster.until(() => follower.tasks.runningNames.includes("snapshot installation")));

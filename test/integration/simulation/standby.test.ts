@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { FollowerLagMeter } from "../../../src/additions/health/follower-lag.ts";
 import type { Raft } from "../../../src/raft/raft.ts";
-import { FollowerLagMeter } from "../../../src/server/health/follower-lag.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
 import { autoMaintenanceOptions } from "../../simulation/member-options.ts";
 import { addStandby } from "../../simulation/restoring.ts";
@@ -108,10 +108,10 @@ for (const [name, inject] of Object.entries(FAULTS)) {
     assert.deepEqual(cluster.failures, []);
     assert.ok(longestMs < 100, `a write took ${longestMs} ms`);
 
-    assert.ok(runTask(leader.maintenance.needs.query(1000), world).isComplete);
+    assert.ok(runTask(leader.maintenance.scheduler.needs.query(1000), world).isComplete);
 
     const startMs = world.schedule.nowMs;
-    leader.leadership.move(cluster.member(2).id, () => {});
+    leader.cluster.leadership.move(cluster.member(2).id, () => {});
     assert.ok(cluster.until(() => cluster.member(2).status.raftStatus().role === "leader"));
     assert.ok(world.schedule.nowMs - startMs < 500, "the transfer has waited for the standby");
   });

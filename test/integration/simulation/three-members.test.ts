@@ -5,8 +5,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import type { FullMember } from "../../../src/additions/member.ts";
 import type { Done, SnapshotSink } from "../../../src/io/io.ts";
-import type { Member } from "../../../src/server/member/member.ts";
 import {
   decodeLeaseTimeToLiveResponse,
   encodeLeaseTimeToLiveRequest,
@@ -292,7 +292,10 @@ test("an interrupted snapshot transfer starts again, and leaves no file behind",
 test("a snapshot transfer is unaffected when a transfer from an earlier term ends", () => {
   const cluster = TestCluster.started({ seed: 4, size: 3, options: SHORT_LOG });
   const leader = cluster.leader!;
-  const [member, other] = cluster.running.filter((peer) => peer !== leader) as [Member, Member];
+  const [member, other] = cluster.running.filter((peer) => peer !== leader) as [
+    FullMember,
+    FullMember,
+  ];
   const machine = BigInt(cluster.numberOf(member));
   const { network } = cluster.world;
   network.isolate(machine);
@@ -314,7 +317,7 @@ test("a snapshot transfer is unaffected when a transfer from an earlier term end
   assert.ok(cluster.until(() => sentCount === 1));
   cluster.world.runFor(2000);
   for (const next of [other, leader]) {
-    cluster.leader!.leadership.move(next.id, () => {});
+    cluster.leader!.cluster.leadership.move(next.id, () => {});
     assert.ok(cluster.until(() => cluster.leader === next));
   }
   assert.ok(cluster.awaitApplied());
@@ -435,8 +438,8 @@ test("leadership can be transferred to any voter, but not to unknown members", (
   const leader = cluster.leader!;
   const other = cluster.running.find((peer) => peer !== leader)!;
   const results: (string | null)[] = [];
-  leader.leadership.move(5n, (error) => results.push(error?.message ?? null));
-  leader.leadership.move(other.id, (error) => results.push(error?.message ?? null));
+  leader.cluster.leadership.move(5n, (error) => results.push(error?.message ?? null));
+  leader.cluster.leadership.move(other.id, (error) => results.push(error?.message ?? null));
   assert.ok(cluster.until(() => results.length === 2));
   assert.deepEqual(results, ["etcdserver: bad leader transferee", null]);
   assert.equal(cluster.leader, other);
@@ -448,7 +451,7 @@ test("writes wait during a leadership transfer, whether or not it succeeds", () 
     const leader = cluster.leader!;
     const other = cluster.running.find((peer) => peer !== leader)!;
     if (!isUp) cluster.crash(cluster.numberOf(other));
-    leader.leadership.move(other.id, () => {});
+    leader.cluster.leadership.move(other.id, () => {});
     cluster.world.runFor(1);
     cluster.put(leader, "a", "1");
     assert.ok(cluster.awaitResponses());
@@ -463,7 +466,7 @@ test("writes wait for a new leader when the leader is removed", () => {
     const leader = cluster.leader!;
     const rest = cluster.running.filter((peer) => peer !== leader);
     let isDone = false;
-    rest[0]!.membership.remove(leader.id, () => {
+    rest[0]!.cluster.membership.remove(leader.id, () => {
       isDone = true;
     });
     assert.ok(cluster.until(() => isDone));
@@ -483,7 +486,7 @@ test("a removed member stops permanently, whether or not it is the leader", () =
     cluster.world.runFor(10_000);
     const removed = seed % 2 === 0 ? cluster.leader! : cluster.member(1);
     let result: unknown;
-    cluster.member(2).membership.remove(removed.id, (members) => {
+    cluster.member(2).cluster.membership.remove(removed.id, (members) => {
       result = members;
     });
     assert.ok(cluster.until(() => cluster.removed.has(removed)));
@@ -513,7 +516,7 @@ test("a lease lives as long as a client renews it, on any member", () => {
     };
     for (let second = 1; second <= 10; second++) {
       cluster.world.runFor(1000);
-      follower.leaseForwarding.renew(7n, "client", renewal);
+      follower.leases.forwarding.renew(7n, "client", renewal);
       assert.ok(cluster.until(() => ttls.length === second));
       assert.equal(ttls.at(-1), 3);
     }
@@ -530,7 +533,7 @@ test("a lease lives as long as a client renews it, on any member", () => {
       cluster.until(() => !follower.state.leases.exists(7n)),
       "the lease did not expire",
     );
-    follower.leaseForwarding.renew(7n, "client", renewal);
+    follower.leases.forwarding.renew(7n, "client", renewal);
     assert.ok(cluster.until(() => ttls.length === 11));
     assert.equal(ttls.at(-1), 0);
   }
@@ -544,7 +547,7 @@ test("a renewal that was forwarded to a failed leader reaches the new leader", (
   assert.ok(cluster.awaitResponses());
   cluster.world.network.isolate(BigInt(cluster.numberOf(leader)));
   const responses: (number | string)[] = [];
-  follower.leaseForwarding.renew(7n, "client", {
+  follower.leases.forwarding.renew(7n, "client", {
     handleLocally: () => responses.push("here"),
     renewed: (ttl) => responses.push(ttl),
     fail: ({ message }) => responses.push(message),

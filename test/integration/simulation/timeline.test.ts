@@ -16,7 +16,7 @@ function startCluster(seed: number, members: readonly number[]): TestCluster {
 
 function assertOneTimeline(cluster: TestCluster, context: string): void {
   cluster.world.runFor(20_000);
-  const ids = new Set(cluster.running.map(({ backups }) => backups!.health().timeline));
+  const ids = new Set(cluster.running.map(({ additions }) => additions.backups!.health().timeline));
   assert.match([...ids].join(), /^[0-9a-f]{12}$/, `${context}: the timelines are ${[...ids]}`);
 }
 

@@ -1,8 +1,8 @@
 // One run of `etcd init`, on an operator's machine.
 
+import { ClusterInit, type InitOutcome } from "../../../src/additions/auto-join/init.ts";
 import type { PeerRequest } from "../../../src/io/io.ts";
 import { TaskScope } from "../../../src/io/task.ts";
-import { ClusterInit, type InitOutcome } from "../../../src/server/auto-join/init.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
 import type { SimMachine, SimWorld } from "../world.ts";
 

@@ -4,9 +4,9 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { EvictionMonitor } from "../../../src/server/auto-join/eviction-monitor.ts";
-import { IdentityFile } from "../../../src/server/auto-join/identity-file.ts";
-import { JoinChannel, type PeerState } from "../../../src/server/auto-join/protocol.ts";
+import { EvictionMonitor } from "../../../src/additions/auto-join/eviction-monitor.ts";
+import { JoinChannel, type PeerState } from "../../../src/additions/auto-join/protocol.ts";
+import { IdentityFile } from "../../../src/server/cluster/identity-file.ts";
 import { Membership } from "../../../src/server/cluster/membership.ts";
 import { AutoJoinFeature, Rule } from "../features/auto-join.ts";
 import { combine, replace } from "../mutants/replace.ts";

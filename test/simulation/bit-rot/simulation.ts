@@ -40,7 +40,9 @@ function run(reader: Reader, seed: string, flipsBit: boolean) {
   // The restart empties the member's page cache, which would hide the fault.
   cluster.stop(VICTIM_MEMBER);
   const member = cluster.start(VICTIM_MEMBER);
-  assert.ok(cluster.awaitReady() && cluster.until(() => member.scrubber.lastCompletedMs > 0));
+  assert.ok(
+    cluster.awaitReady() && cluster.until(() => member.integrity.scrubber.lastCompletedMs > 0),
+  );
   const age = reader.age === "any" ? random.pick(["current", "old"]) : reader.age;
   const victim = random.pick(records.filter((one) => one.nextRevision > 0 === (age === "old")));
   if (flipsBit) {

@@ -4,8 +4,8 @@
 
 import assert from "node:assert/strict";
 import { dirname } from "node:path/posix";
+import { type BackupStore, catchError } from "../../../src/additions/backup/backup-store.ts";
 import type { Disk, Done, Io } from "../../../src/io/io.ts";
-import { type BackupStore, catchError } from "../../../src/server/backup/backup-store.ts";
 import { compressIfWorthwhile } from "../../../src/storage/backup/compression.ts";
 import { WAL_RESERVE_BYTES } from "../../../src/storage/disk-space.ts";
 import { SimBucket } from "../features/archive.ts";

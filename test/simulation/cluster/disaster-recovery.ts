@@ -3,8 +3,8 @@
 // same backup target, where it finds the files of its predecessor. In half of the runs, the
 // operator replaces only etcd's files, so the new cluster also finds the old local records.
 
+import { readCatalog, recoverableRanges } from "../../../src/additions/backup/archive-catalog.ts";
 import { MemoryDisk } from "../../../src/io/memory-disk.ts";
-import { readCatalog, recoverableRanges } from "../../../src/server/backup/archive-catalog.ts";
 import { keepingRecords } from "../corruption.ts";
 import { restoreMember } from "../restoring.ts";
 import { SimCluster } from "./cluster.ts";

@@ -141,7 +141,7 @@ export class Divergence {
     // or have been so far behind that Raft needed a snapshot before the divergence was known.
     if (correct === undefined) return false;
     let status: string | undefined;
-    correct.member!.health.report("admin", (report) => {
+    correct.member!.additions.health.report("admin", (report) => {
       status = "status" in report ? report.status : report.message;
     });
     cluster.runUntil(() => status !== undefined, limitMs);

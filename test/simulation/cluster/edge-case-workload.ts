@@ -112,8 +112,9 @@ export class EdgeCaseWorkload {
     const member = this.#cluster.leader?.member;
     if (member === undefined || member.tasks.isCanceled) return;
     // Admission control relies on the API's validation, so a malformed request must skip it too.
-    if (request === TRUNCATED) member.proposals.propose(field, request, 0, request.length, waiter);
-    else member.admission.writeInternal(field, request, waiter);
+    if (request === TRUNCATED)
+      member.replication.proposals.propose(field, request, 0, request.length, waiter);
+    else member.admission.chain.writeInternal(field, request, waiter);
   }
 
   #alarm(client: SimClient, done: Done): void {
@@ -207,7 +208,7 @@ export class EdgeCaseWorkload {
   /** Returns the ID of a learner that was added but has no node. */
   #unstartedLearner(): bigint | undefined {
     const ids = new Set(this.#cluster.nodes.map(({ memberId }) => memberId));
-    const all = this.#cluster.leader?.member?.members.all() ?? [];
+    const all = this.#cluster.leader?.member?.state.members.all() ?? [];
     return all.find(({ id, isLearner, name }) => isLearner && name === "" && !ids.has(id))?.id;
   }
 
@@ -219,7 +220,7 @@ export class EdgeCaseWorkload {
     if (member === undefined) return;
     const learner = this.#unstartedLearner();
     if (learner !== undefined && random.oneIn(3)) {
-      member.membership.update(learner, random.pick(URLS), () => {});
+      member.cluster.membership.update(learner, random.pick(URLS), () => {});
       return;
     }
     const ver = random.pick(VERSIONS);

@@ -88,17 +88,17 @@ export function recover(cluster: SimCluster, mayLoseMinority = true): boolean {
 function awaitRepair(cluster: SimCluster): void {
   const node = cluster.corrupted;
   if (node === undefined) return;
-  if (node.member?.status.isQuarantined === false) node.member.scrubber.start();
+  if (node.member?.status.isQuarantined === false) node.member.integrity.scrubber.start();
   const sinceMs = node.machine.clock.wallMs();
   const before = node.member;
   const isHealthy = (): boolean => {
     const { member, staysDown, isReady } = node;
     if (staysDown) return true;
     if (member === undefined || member.status.isQuarantined || !isReady) return false;
-    return member.scrubber.lastCompletedMs >= (member === before ? sinceMs : 1);
+    return member.integrity.scrubber.lastCompletedMs >= (member === before ? sinceMs : 1);
   };
   require(cluster.runUntil(isHealthy, RECOVERY_LIMIT_MS), "a corrupted member is repaired", () => {
-    return `m${node.number}: ${node.member?.repair?.lastError}`;
+    return `m${node.number}: ${node.member?.integrity.report().repairError}`;
   });
 }
 
@@ -148,7 +148,7 @@ function failMinority(cluster: SimCluster): void {
 /** Waits until removed members have learned of their removal from the others. */
 function awaitRemoved(cluster: SimCluster): void {
   const removedNodes = (): SimNode[] => {
-    const members = cluster.leader?.member?.members;
+    const members = cluster.leader?.member?.state.members;
     if (members === undefined) return [];
     return cluster.upNodes.filter(({ memberId }) => members.isRemoved(memberId!));
   };
@@ -215,7 +215,7 @@ function awaitCaughtUp(cluster: SimCluster, running: readonly SimNode[]): void {
 
 /** Uses the leader's view, because the member itself may be lagging. */
 function isLearner(cluster: SimCluster, { memberId }: SimNode): boolean {
-  return cluster.leader?.member?.members.find(memberId!)?.isLearner === true;
+  return cluster.leader?.member?.state.members.find(memberId!)?.isLearner === true;
 }
 
 export function runFinalChecks(cluster: SimCluster, workload: Workload): void {
@@ -239,14 +239,18 @@ export function runFinalChecks(cluster: SimCluster, workload: Workload): void {
 function awaitFullSpeed(cluster: SimCluster): void {
   const slowNodes = (): SimNode[] =>
     cluster.upNodes.filter(({ member }) => {
-      const { state, flowControl, writeQueue } = member!;
+      const { state } = member!;
+      const { flowControl, writeQueue } = member!.admission;
       const isCompacting = state.compaction.current !== undefined;
       return isCompacting || flowControl.slowdown > 0 || writeQueue.sizeBytes > 0;
     });
   const isOver = cluster.runUntil(() => slowNodes().length === 0, RECOVERY_LIMIT_MS);
   require(isOver, "compaction and flow control end", () =>
     slowNodes()
-      .map(({ number, member }) => `m${number} is slowed down by ${member!.flowControl.slowdown}`)
+      .map(
+        ({ number, member }) =>
+          `m${number} is slowed down by ${member!.admission.flowControl.slowdown}`,
+      )
       .join(", "));
   awaitCaughtUp(cluster, cluster.upNodes);
 }
@@ -326,7 +330,7 @@ function readAll(cluster: SimCluster): void {
 function awaitFreeQuotas(cluster: SimCluster): void {
   const held = (): string[] =>
     cluster.upNodes.flatMap(({ number, member }) =>
-      member!.prefixQuotas.states
+      member!.admission.prefixQuotas.states
         .filter(({ tracker }) => tracker.pendingCount > 0)
         .map(
           ({ prefix, tracker }) =>
@@ -345,14 +349,14 @@ function compareStates(cluster: SimCluster): void {
     const leases = [...state.leases.all()].map(({ id, ttl }) => `${id}/${ttl}`).sort();
     const expected = [...model.leases].map(([id, ttl]) => `${id}/${ttl}`).sort();
     equal(leases, expected, `the leases of m${number}`);
-    equal(state.members.all(), first!.member!.members.all(), `the members of m${number}`);
+    equal(state.members.all(), first!.member!.state.members.all(), `the members of m${number}`);
     equal(
       alarmTexts(member!.status.alarms),
       alarmTexts(cluster.oracle.alarms),
       `the alarms of m${number}`,
     );
-    equal(state.members.clusterVersion, first!.member!.members.clusterVersion, "the version");
-    equal(state.members.downgrade, first!.member!.members.downgrade, "the downgrade");
+    equal(state.members.clusterVersion, first!.member!.state.members.clusterVersion, "the version");
+    equal(state.members.downgrade, first!.member!.state.members.downgrade, "the downgrade");
     const accounts = [state.authStore, cluster.oracle.authStore].map(authSnapshot);
     equal(accounts[0], accounts[1], `users and roles of m${number}`);
     equal(state.mvcc.compactRevision, model.compactRevision, `the compaction of m${number}`);

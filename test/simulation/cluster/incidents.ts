@@ -256,7 +256,7 @@ const ROUTINE_WORK = {
     });
     added.staysDown = true;
     const recordOf = ({ url }: SimNode) =>
-      peers[0]!.member!.members.all().find(({ peerUrls }) => peerUrls.includes(url));
+      peers[0]!.member!.state.members.all().find(({ peerUrls }) => peerUrls.includes(url));
     const change = (path: string, request: Uint8Array, isDone: () => boolean): void => {
       if (isDone()) return;
       // Only the leader accepts a promotion from a client that authenticates with a certificate.

@@ -45,7 +45,7 @@ export function interruptTasks(cluster: SimCluster, nemesis: Nemesis): void {
     cluster.count("fault interrupt");
     // A short task ends while a leader hands over. Without the handover, the stop finds the task as
     // it would if the task had begun at the end of a handover that failed.
-    if (random.oneIn(2)) member.leadership.transferForShutdown = function* () {};
+    if (random.oneIn(2)) member.cluster.leadership.transferForShutdown = function* () {};
     // Count the task only if it is still running when it is canceled.
     const { tasks } = member;
     const cancel = tasks.cancel.bind(tasks);

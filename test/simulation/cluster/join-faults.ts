@@ -4,7 +4,7 @@
 //
 // ../auto-join/ covers what the reference model cannot: bootstrap races, and losing a majority.
 
-import { EVICTED_NAME } from "../../../src/server/auto-join/evicted-data.ts";
+import { EVICTED_NAME } from "../../../src/additions/auto-join/evicted-data.ts";
 import { InitRun } from "../auto-join/init-run.ts";
 import type { SimCluster } from "./cluster.ts";
 import type { Nemesis } from "./nemesis.ts";
@@ -174,7 +174,7 @@ export function awaitJoined(cluster: SimCluster, limitMs: number): void {
   if (!plan.features.has("autoJoin") || plan.operations.includes("members")) return;
   const isJoining = ({ staysDown, isReady, memberId }: SimNode): boolean =>
     !staysDown &&
-    !(isReady && cluster.leader?.member?.members.find(memberId!)?.isLearner === false);
+    !(isReady && cluster.leader?.member?.state.members.find(memberId!)?.isLearner === false);
   const haveJoined = cluster.runUntil(() => !cluster.nodes.some(isJoining), limitMs);
   require(haveJoined, "every host joins without an operator", () =>
     cluster.nodes

@@ -80,7 +80,7 @@ export class PlacementOracle {
     // Listing the alarms changes nothing, and is admitted even while one is active.
     const request = encodeAlarmRequest({ action: AlarmAction.GET });
     for (let count = 0; count < 100; count++) {
-      admission.writeInternal(RequestField.Alarm, request, { settle() {}, fail() {} });
+      admission.chain.writeInternal(RequestField.Alarm, request, { settle() {}, fail() {} });
     }
     const hasGivenWay = (): boolean =>
       status.term > term ||
@@ -142,7 +142,7 @@ export class PlacementOracle {
     const cluster = this.#cluster;
     const { leader, world } = cluster;
     const followers = this.#runningVoters().filter((node) => node !== leader);
-    const voterCount = leader?.member?.members.confState().voters.length ?? 0;
+    const voterCount = leader?.member?.state.members.confState().voters.length ?? 0;
     if (leader === undefined || followers.length < Math.max(2, quorumOf(voterCount))) return false;
     const random = world.random.fork("partial partition");
     const victim = random.pick(followers);
@@ -176,7 +176,7 @@ export class PlacementOracle {
 
   #runningVoters(): SimNode[] {
     const { leader, upNodes } = this.#cluster;
-    const voters = leader?.member?.members.confState().voters ?? [];
+    const voters = leader?.member?.state.members.confState().voters ?? [];
     return upNodes.filter(({ memberId }) => voters.includes(memberId!));
   }
 

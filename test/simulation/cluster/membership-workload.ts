@@ -46,7 +46,7 @@ export class MembershipWorkload {
 
   get #votersLeft(): number {
     const member = this.#cluster.leader?.member;
-    return member?.members.confState().voters.length ?? 0;
+    return member?.state.members.confState().voters.length ?? 0;
   }
 
   #add(client: SimClient, done: (result: Result) => void): void {
@@ -111,7 +111,7 @@ export function startAddedMembers(cluster: SimCluster): void {
     if (!node.staysDown || node.memberId !== undefined) continue;
     const url = urlOf(node.machine.id);
     for (const { member } of cluster.upNodes) {
-      const known = member!.members.all();
+      const known = member!.state.members.all();
       const added = known.find(({ peerUrls }) => peerUrls[0] === url);
       if (added === undefined) continue;
       join(cluster, node, added.id, known);

@@ -5,10 +5,11 @@
 // Each status is checked twice: as reported, and as it would be without any cause check. A run
 // without faults has to stay HEALTHY.
 
+import { evaluateCluster } from "../../../src/additions/health/problems.ts";
+import { additionMetrics } from "../../../src/additions/metrics.ts";
 import { renderMetrics } from "../../../src/api/http/exposition.ts";
 import { memberMetrics } from "../../../src/api/metrics/metrics.ts";
 import { diagnose } from "../../../src/cmd/etcdctl/commands/admin/status-diagnosis.ts";
-import { evaluateCluster } from "../../../src/server/health/problems.ts";
 import type { Member } from "../../../src/server/member/member.ts";
 import { Errors } from "../../../src/wire/errors.ts";
 import type { HealthReport } from "../../../src/wire/generated/messages/quorate.ts";
@@ -147,11 +148,14 @@ export function scrapeAll(
       continue;
     }
     const serverInfo = { runtimeVersion: "", featureGates: [] };
-    const metrics = memberMetrics({ member, health: api.health, guard: api.guard, serverInfo });
+    const metrics = [
+      ...memberMetrics({ member, health: api.health, guard: api.guard, serverInfo }),
+      ...additionMetrics(member),
+    ];
     const needed = metrics.filter(({ name }) => ALERT_METRICS.test(name));
     const render = () =>
       pages.set(node, [...renderMetrics(needed, /* includeNames */ false)].join(""));
-    node.machine.clock.whenAwake(() => member.health.prepareScrape(render));
+    node.machine.clock.whenAwake(() => member.additions.health.prepareScrape(render));
   }
   runUntil(() => pages.size === nodes.length);
   return nodes.map((node) => pages.get(node));

@@ -70,12 +70,12 @@ export class RecordRot {
     const cluster = this.#cluster;
     cluster.errorLines.allowBackupFailure(/since a local record was corrupted/);
     cluster.start(node);
-    require(node.member!.consistency.mayHaveDiverged, RULE, () => {
+    require(node.member!.integrity.consistency.mayHaveDiverged, RULE, () => {
       return `m${node.number} trusts its data, although it may have lost a dispute`;
     });
     // If too few peers can be compared, the runbook has the operator delete the record.
     this.#nemesis.eventually(OPERATOR_DELAY_MS, () => {
-      if (node.member?.consistency.mayHaveDiverged === false) return;
+      if (node.member?.integrity.consistency.mayHaveDiverged === false) return;
       const { disk } = node.machine;
       cluster.trace.add(`delete the provenance of m${node.number}`);
       node.kill();

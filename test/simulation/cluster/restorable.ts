@@ -4,12 +4,12 @@
 // need not share a target. It skips a member that has diverged and does not know it yet, and the
 // time in which a member cannot know that its target was emptied.
 
+import { readCatalog, type Timeline } from "../../../src/additions/backup/archive-catalog.ts";
+import type { Replayer } from "../../../src/additions/backup/replayer.ts";
+import { recover } from "../../../src/additions/backup/restore.ts";
 import { MemoryDisk } from "../../../src/io/memory-disk.ts";
 import { SystemClock } from "../../../src/io/system-clock.ts";
 import { attempt, type Task } from "../../../src/io/task.ts";
-import { readCatalog, type Timeline } from "../../../src/server/backup/archive-catalog.ts";
-import type { Replayer } from "../../../src/server/backup/replayer.ts";
-import { recover } from "../../../src/server/backup/restore.ts";
 import type { State } from "../../../src/state/state.ts";
 import {
   decodeRangeRequest,
@@ -52,7 +52,7 @@ export function checkBackupsPeriodically(cluster: SimCluster, nemesis: Nemesis):
 /** Property: a requested backup has everything that was committed before the request. */
 function* requestBackup(cluster: SimCluster, node: SimNode): Task {
   const { revision } = cluster.oracle;
-  const saved = yield* attempt(node.member!.backups!.takeNow());
+  const saved = yield* attempt(node.member!.additions.backups!.takeNow());
   if (saved instanceof Error || cluster.divergence.hasAffected(node)) return;
   cluster.count("check requested backup");
   if (saved.revision >= revision) return;
@@ -71,7 +71,7 @@ async function checkMember(cluster: SimCluster, node: SimNode): Promise<void> {
   const { backupTarget, divergence, world } = cluster;
   if (!node.isReady || node.member!.status.isQuarantined || divergence.observe(node)) return;
   if (backupTarget.isLossHidden(node, world.nowMs)) return;
-  const { archive, ageMs, failing, revision } = node.member!.health.backup()!;
+  const { archive, ageMs, failing, revision } = node.member!.additions.backups!.health();
   const files = ownFilesOf(cluster, node);
   const timelines = await readCatalog(files);
   const restoreAndCompare = async (
@@ -92,7 +92,7 @@ async function checkMember(cluster: SimCluster, node: SimNode): Promise<void> {
   if (ageMs >= 0 && !failing) {
     const [newest] = timelines.flatMap((timeline) => {
       const backup = timeline.backups.find(
-        ({ name }) => name === node.member!.backups!.latest!.name,
+        ({ name }) => name === node.member!.additions.backups!.latest!.name,
       );
       return backup === undefined ? [] : { ...timeline, backups: [backup], runs: [] };
     });

@@ -2,24 +2,29 @@
 // member's activity to an observer by wrapping methods of the instance, so production code needs no
 // test hooks. All simulated members start here, in the random simulation and in scripted tests.
 
+import { adminApi } from "../../../src/additions/admin-api.ts";
+import {
+  type FullMember,
+  type FullMemberDeps,
+  openFullMember,
+} from "../../../src/additions/member.ts";
 import { Api } from "../../../src/api/api.ts";
 import type { Clock } from "../../../src/io/io.ts";
 import { SharedBudget } from "../../../src/io/shared-budget.ts";
 import { type Task, TaskScope } from "../../../src/io/task.ts";
 import type { Entry } from "../../../src/raft/ready.ts";
-import { type OpenMemberDeps, openMember } from "../../../src/server/bootstrap/open-member.ts";
-import type { Member } from "../../../src/server/member/member.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
 import type { MethodTable } from "../../../src/wire/rpc.ts";
 import { SimHasher } from "../sim-hasher.ts";
 import { urlOf } from "../sim-network.ts";
 import type { SimMachine } from "../world.ts";
+import { openBareMember } from "./bare-member.ts";
 import { findLeaks, TrackingClock } from "./leaks.ts";
 
-export type ProcessIo = OpenMemberDeps["io"];
+export type ProcessIo = FullMemberDeps["io"];
 
 /** What the daemon supplies to a member, apart from its I/O and its options. */
-export type HostDeps = Pick<OpenMemberDeps, "log" | "backupStore" | "processStats" | "memory">;
+export type HostDeps = Pick<FullMemberDeps, "log" | "backupStore" | "processStats" | "memory">;
 
 export interface NodeObserver {
   /** Called before a process opens its data directory. */
@@ -45,9 +50,11 @@ export class SimNode {
   readonly machine: SimMachine;
   readonly observer: NodeObserver;
   options: MemberOptions;
+  /** If false, the node's processes run only the core. */
+  hasAdditions = true;
   /** The member ID of the most recent process. */
   memberId: bigint | undefined;
-  member: Member | undefined;
+  member: FullMember | undefined;
   api: Api | undefined;
   clientBudget: SharedBudget | undefined;
   /** True while the member accepts client requests. */
@@ -129,7 +136,8 @@ export class SimNode {
   *#open(io: ProcessIo, clock: Clock, fail: (error: Error) => void): Task {
     try {
       const hostDeps = this.observer.depsFor(this, io);
-      const member = yield* openMember({
+      const open = this.hasAdditions ? openFullMember : openBareMember;
+      const deps: FullMemberDeps = {
         ...hostDeps,
         io: { ...io, clock },
         options: this.options,
@@ -146,12 +154,14 @@ export class SimNode {
           this.isReady = true;
           this.observer.ready(this);
         },
-      });
+      };
+      const member = yield* open(deps);
       this.#observe(member);
       this.member = member;
       this.memberId = member.id;
       this.clientBudget = new SharedBudget(member.clock, Number.POSITIVE_INFINITY);
-      this.api = new Api(member, hostDeps.log, this.clientBudget);
+      const addedMethods = this.hasAdditions ? adminApi(member) : [];
+      this.api = new Api(member, hostDeps.log, this.clientBudget, addedMethods);
       this.observer.opened(this);
       member.start();
     } catch (error) {
@@ -222,7 +232,7 @@ export class SimNode {
     this.#isProcessKept = false;
   }
 
-  #observe(member: Member): void {
+  #observe(member: FullMember): void {
     const { loopHooks } = member;
     const { apply, applyNextPart } = loopHooks;
     let applying: Entry;

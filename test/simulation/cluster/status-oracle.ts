@@ -11,14 +11,13 @@
 //
 // The reported fault tolerance must match the number of voters that the fault leaves working.
 
-import { THRESHOLDS } from "../../../src/base/health-thresholds.ts";
+import { DISRUPTION_WINDOW_MS } from "../../../src/additions/health/link-history.ts";
+import { isLongWait, THRESHOLDS } from "../../../src/base/health-thresholds.ts";
 import {
   diagnose,
   type EndpointResult,
 } from "../../../src/cmd/etcdctl/commands/admin/status-diagnosis.ts";
 import { quorumOf } from "../../../src/raft/quorum.ts";
-import { DISRUPTION_WINDOW_MS } from "../../../src/server/health/link-history.ts";
-import { isLongWait } from "../../../src/server/health/wait-monitor.ts";
 import type { Member } from "../../../src/server/member/member.ts";
 import { idText } from "../../../src/state/members.ts";
 import type { HealthReport, Problem } from "../../../src/wire/generated/messages/quorate.ts";
@@ -356,7 +355,7 @@ export function queryStatus(
       continue;
     }
     machine.clock.whenAwake(() =>
-      member.health.report("admin", (report) => {
+      member.additions.health.report("admin", (report) => {
         const endpoint = options.clientUrls[0]!;
         const result = "status" in report && { endpoint, report: transform(report, member) };
         results.set(node, result || failed(node));

@@ -191,7 +191,7 @@ const REAL_IN_DIAGNOSIS_RUNS: LimitValues = {
   MIN_BUDGET_BYTES: undefined,
   MAX_COMPARISONS: undefined,
   "archive-directory.ts:PAGE_SIZE": undefined,
-  "boot.ts:MAX_MESSAGE_BYTES": undefined,
+  "raft-node.ts:MAX_MESSAGE_BYTES": undefined,
   MAX_INFLIGHT_MESSAGES: undefined,
   MAX_INFLIGHT_BYTES: undefined,
   // A member that keeps waiting to apply writes its WAL too rarely to measure its disk.

@@ -179,7 +179,7 @@ export class Workload {
         break;
       case "status":
         if (client.node.isReady && !client.node.machine.clock.isPaused)
-          client.node.member!.health.report("admin", () => {});
+          client.node.member!.additions.health.report("admin", () => {});
         done(NOTHING);
         break;
       case "watch":

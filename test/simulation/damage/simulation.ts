@@ -5,12 +5,12 @@
 // whether there is a trace by looking for the written values, and not with the code under test.
 
 import assert from "node:assert/strict";
+import type { FullMember } from "../../../src/additions/member.ts";
 import { CorruptionError } from "../../../src/base/corruption-error.ts";
 import { Job } from "../../../src/base/job.ts";
 import type { Logger } from "../../../src/base/log.ts";
 import { UnusableDataError } from "../../../src/base/unusable-data-error.ts";
 import { hasLosses, type RecoveryReport } from "../../../src/salvage/report.ts";
-import type { Member } from "../../../src/server/member/member.ts";
 import { readAppliedIndex } from "../../../src/storage/store.ts";
 import { newestSnapshotsSteps } from "../../../src/storage/wal/log-summary.ts";
 import { readLog } from "../../../src/storage/wal/read-log.ts";
@@ -124,7 +124,7 @@ export class DamageSimulation {
     }
     const serving = this.#observe(mustReturn ? HEAL_MS : SETTLE_MS);
     require(!mustReturn || serving.length === cluster.size, Rule.Returns, () => `${this.faults}`);
-    for (const { kind, text } of serving.flatMap(({ events }) => events.list())) {
+    for (const { kind, text } of serving.flatMap(({ additions }) => additions.events.list())) {
       if (kind === "repair") this.outcomes.add(text);
     }
     this.outcomes.add(`${serving.length} of ${cluster.size} returned`);
@@ -183,12 +183,16 @@ export class DamageSimulation {
     awaitApplied();
     if (random.oneIn(15)) {
       const request = encodeCompactionRequest({ revision: mvcc.currentRevision });
-      admission.writeInternal(RequestField.Compaction, request, IGNORED);
+      admission.chain.writeInternal(RequestField.Compaction, request, IGNORED);
     }
     if (!random.oneIn(id === 0n ? 8 : 2)) return;
     if (id === 0n) cluster.delete(leader, key, "");
     else
-      admission.writeInternal(RequestField.LeaseRevoke, encodeLeaseRevokeRequest({ id }), IGNORED);
+      admission.chain.writeInternal(
+        RequestField.LeaseRevoke,
+        encodeLeaseRevokeRequest({ id }),
+        IGNORED,
+      );
     const keys = new Map(this.#versions.at(-1)!.keys);
     keys.delete(key);
     this.#versions.push({ keys });
@@ -288,13 +292,13 @@ export class DamageSimulation {
   }
 
   /** Checks what the members serve until all are back, and returns those that are. */
-  #observe(durationMs: number): Member[] {
+  #observe(durationMs: number): FullMember[] {
     const cluster = this.#cluster;
     const required = this.#revisionAt(this.#traceIndex);
-    let serving: Member[] = [];
+    let serving: FullMember[] = [];
     const isDone = (): boolean =>
       (serving.length === cluster.size &&
-        serving.every(({ scrubber }) => scrubber.lastCompletedMs > 0)) ||
+        serving.every(({ integrity }) => integrity.scrubber.lastCompletedMs > 0)) ||
       cluster.nodes.every(({ isRunning }) => !isRunning);
     for (let ms = 0; ms < durationMs && !isDone(); ms += 100) {
       serving = cluster.running.filter(
@@ -312,7 +316,7 @@ export class DamageSimulation {
   }
 
   /** Returns false if the member refuses to serve its data. */
-  #hasRightData(member: Member): boolean {
+  #hasRightData(member: FullMember): boolean {
     if (member.status.isQuarantined) return false;
     try {
       this.#compare(member, member.mvcc.currentRevision, Rule.NoWrongData);
@@ -323,7 +327,7 @@ export class DamageSimulation {
     }
   }
 
-  #compare(member: Member, revision: number, rule: string, compared = KEYS): void {
+  #compare(member: FullMember, revision: number, rule: string, compared = KEYS): void {
     const keys = this.#versions[revision]?.keys;
     const wrong = compared.filter((key) => this.#cluster.read(member, key) !== keys?.get(key));
     require(wrong.length === 0, rule, () => `${member.options.name}: ${wrong} at ${revision}`);

@@ -86,7 +86,7 @@ class Run {
         settle: ({ error }) => void (error === null && this.#acknowledged.push(key)),
         fail: () => {},
       };
-      member.admission.writeInternal(RequestField.Put, body, waiter, member.auth.systemUser);
+      member.admission.chain.writeInternal(RequestField.Put, body, waiter, member.auth.systemUser);
     }
   }
 

@@ -2,18 +2,18 @@
 // The model is built from watch events and responses, so it does not depend on the archive's code.
 
 import assert from "node:assert/strict";
-import type { Done, Io } from "../../../src/io/io.ts";
-import { MemoryDisk } from "../../../src/io/memory-disk.ts";
-import { SystemClock } from "../../../src/io/system-clock.ts";
 import {
   type ArchiveSource,
   type RestoreTarget,
   readCatalog,
   selectTimeline,
-} from "../../../src/server/backup/archive-catalog.ts";
-import type { BackupStore } from "../../../src/server/backup/backup-store.ts";
-import { type RecoveryDeps, recover } from "../../../src/server/backup/restore.ts";
-import type { Member } from "../../../src/server/member/member.ts";
+} from "../../../src/additions/backup/archive-catalog.ts";
+import type { BackupStore } from "../../../src/additions/backup/backup-store.ts";
+import { type RecoveryDeps, recover } from "../../../src/additions/backup/restore.ts";
+import type { FullMember } from "../../../src/additions/member.ts";
+import type { Done, Io } from "../../../src/io/io.ts";
+import { MemoryDisk } from "../../../src/io/memory-disk.ts";
+import { SystemClock } from "../../../src/io/system-clock.ts";
 import { RangeResult, range } from "../../../src/state/range/range.ts";
 import type { State } from "../../../src/state/state.ts";
 import {
@@ -163,7 +163,7 @@ export class ArchiveFeature implements Feature {
   awaitArchived(): void {
     const { world } = this.#cluster;
     const startMs = world.nowMs;
-    const isArchived = ({ backups, mvcc }: Member): boolean => {
+    const isArchived = ({ additions: { backups }, mvcc }: FullMember): boolean => {
       const { ageMs, revision } = backups!.health().archive!;
       return ageMs >= 0 && ageMs < world.nowMs - startMs && revision === mvcc.currentRevision;
     };

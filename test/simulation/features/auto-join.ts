@@ -2,9 +2,9 @@
 // invariants that must hold whatever happens to them. As in a Helm installation, one `etcd init`
 // waits for the founders from the start.
 
+import type { FullMember } from "../../../src/additions/member.ts";
 import type { PeerRequest } from "../../../src/io/io.ts";
 import { confChangeOf } from "../../../src/server/conf-change.ts";
-import type { Member } from "../../../src/server/member/member.ts";
 import type { AutoJoinOptions, MemberOptions } from "../../../src/server/options.ts";
 import { memberPaths } from "../../../src/storage/data-dir.ts";
 import { hasWal } from "../../../src/storage/wal/segment.ts";
@@ -72,7 +72,7 @@ export class Host {
   }
 
   /** Undefined while the host is down or waiting to join. */
-  get member(): Member | undefined {
+  get member(): FullMember | undefined {
     return this.node.member;
   }
 
@@ -86,7 +86,7 @@ export class Host {
 
   /** Reports whether this host is running and lists the running member of `other` as a voter. */
   seesAsVoter(other: Host): boolean {
-    return this.member?.members.find(other.member?.id ?? 0n)?.isLearner === false;
+    return this.member?.state.members.find(other.member?.id ?? 0n)?.isLearner === false;
   }
 
   start(): void {
@@ -217,10 +217,10 @@ export class AutoJoinFeature implements Feature {
   }
 
   /** Proposes a put of a new key, and returns the key. */
-  write({ admission }: Member): string {
+  write({ admission }: FullMember): string {
     const key = `key${this.#writeCount++}`;
     const body = encodePutRequest({ key: Buffer.from(key) });
-    admission.writeInternal(RequestField.Put, body, {
+    admission.chain.writeInternal(RequestField.Put, body, {
       settle: ({ error }) => {
         if (error === null) this.acknowledged.add(key);
       },
@@ -234,7 +234,7 @@ export class AutoJoinFeature implements Feature {
     const { world } = this.#cluster;
     const up = this.hosts.filter(({ isUp }) => isUp);
     const isComplete = (host: Host): boolean =>
-      host.member?.members.all().length === up.length &&
+      host.member?.state.members.all().length === up.length &&
       host.member.status.raftStatus().lead !== 0n &&
       up.every((other) => host.seesAsVoter(other));
     for (const endMs = world.nowMs + HEAL_LIMIT_MS; world.nowMs < endMs; ) {

@@ -1,8 +1,9 @@
 // Runs `etcdctl status` against a `TestCluster`, whose process statistics the test can set.
 
 import assert from "node:assert/strict";
-import type { Audience } from "../../../src/server/health/redaction.ts";
-import type { ProcessStats } from "../../../src/server/health/resources.ts";
+import type { Audience } from "../../../src/additions/health/redaction.ts";
+import type { ProcessStats } from "../../../src/additions/health/resources.ts";
+import { serviceContext } from "../../../src/api/api.ts";
 import { encodeHealthReport } from "../../../src/wire/generated/messages/quorate.ts";
 import { NOT_WAITING } from "../../../src/wire/request-outcomes.ts";
 import { Code, RpcError } from "../../../src/wire/status.ts";
@@ -92,11 +93,8 @@ export class StatusFeature implements Feature {
           memberReport.resources.find(({ kind }) => kind === "backend-quota")!.used =
             SMALL_DB_BYTES;
         }
-        const { headerTemplate: header, status } = this.#cluster.member(at);
-        return encodeHealthReport({
-          ...report,
-          header: header.encode(status.revision, status.term),
-        });
+        const { headers } = serviceContext(this.#cluster.member(at));
+        return encodeHealthReport({ ...report, header: headers.encode() });
       },
     };
   }

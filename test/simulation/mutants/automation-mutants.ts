@@ -2,13 +2,13 @@
 // no plan overrides, so the number of seeds that they survive measures the swarm itself. Each names
 // the violation that must detect it. The regression tests are next to the fixes.
 
+import { JoinService } from "../../../src/additions/auto-join/join-service.ts";
+import { Backups } from "../../../src/additions/backup/backups.ts";
+import { DiskReserve } from "../../../src/additions/backup/disk-reserve.ts";
 import { Revert } from "../../../src/client/revert.ts";
 import type { Task } from "../../../src/io/task.ts";
 import { ControlKeys } from "../../../src/server/admission/control-keys.ts";
-import { JoinService } from "../../../src/server/auto-join/join-service.ts";
-import { Ownership } from "../../../src/server/auto-join/ownership.ts";
-import { Backups } from "../../../src/server/backup/backups.ts";
-import { DiskReserve } from "../../../src/server/backup/disk-reserve.ts";
+import { Ownership } from "../../../src/server/bootstrap/ownership.ts";
 import { IncarnationGuard } from "../../../src/server/cluster/incarnation.ts";
 import { PeerStatus } from "../../../src/server/cluster/peer-status.ts";
 import { ReconfigCheck } from "../../../src/server/cluster/reconfig-check.ts";

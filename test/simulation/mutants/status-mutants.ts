@@ -1,13 +1,13 @@
 // Mutants that make `etcdctl status` wrong, one or more for each verdict of the status oracle and
 // for each rule of the outage oracle.
 
+import { Health } from "../../../src/additions/health/health.ts";
+import { LinkHistory } from "../../../src/additions/health/link-history.ts";
+import { LinkMonitor } from "../../../src/additions/health/link-monitor.ts";
+import { StarvationMeter } from "../../../src/additions/health/starvation-meter.ts";
+import { WaitMonitor } from "../../../src/additions/health/wait-monitor.ts";
 import { Raft } from "../../../src/raft/raft.ts";
-import { Elections } from "../../../src/server/health/elections.ts";
-import { Health } from "../../../src/server/health/health.ts";
-import { LinkHistory } from "../../../src/server/health/link-history.ts";
-import { LinkMonitor } from "../../../src/server/health/link-monitor.ts";
-import { StarvationMeter } from "../../../src/server/health/starvation-meter.ts";
-import { WaitMonitor } from "../../../src/server/health/wait-monitor.ts";
+import { Elections } from "../../../src/server/cluster/elections.ts";
 import { newWaits, type PeerLink } from "../../../src/wire/generated/messages/quorate.ts";
 import { RequestCounter } from "../../../src/wire/request-outcomes.ts";
 import type { PlanOverrides } from "../cluster/swarm.ts";
@@ -102,7 +102,7 @@ export const statusMutants: readonly Mutant[] = [
     inject: () =>
       combine(
         replace(Health.prototype, "scrapedReport", () => () => undefined),
-        replaceGetter(Health.prototype, "isCaughtUp", () => () => true),
+        replaceGetter(WaitMonitor.prototype, "isCaughtUp", () => () => true),
       ),
   },
 ];

@@ -157,7 +157,7 @@ export class QuietSimulation {
     assert.ok(cluster.until(() => cluster.leader?.status.isLeader === true));
     const leader = cluster.leader!;
     let result: { index: number; error: RpcError | null } | undefined;
-    leader.admission.writeInternal(field, body, {
+    leader.admission.chain.writeInternal(field, body, {
       settle: ({ error }) => {
         result = { index: leader.state.appliedIndex, error };
       },

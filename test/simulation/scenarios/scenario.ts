@@ -227,7 +227,7 @@ export class Scenario {
     const client = new SimClient(0, this.cluster, this.cluster.world.random.fork("scenario"));
     client.node = this.#node(options["via"]);
     if (parsed.command === "revoke") this.#workload!.leases.expectRevoke(BigInt(parsed.args[0]!));
-    const { path, request } = requestOf(parsed, client.node.member?.members.all() ?? []);
+    const { path, request } = requestOf(parsed, client.node.member?.state.members.all() ?? []);
     client.send(parsed.args.join(" "), path, request, (result) => {
       Object.assign(reply, { result, isDone: true });
     });
@@ -305,7 +305,7 @@ export class Scenario {
 
   #propose(field: number, request: Uint8Array): void {
     const waiter = { settle() {}, fail() {} };
-    this.#node(undefined).member!.admission.writeInternal(field, request, waiter);
+    this.#node(undefined).member!.admission.chain.writeInternal(field, request, waiter);
   }
 
   #compare(expected: string, value: string | undefined): void {
@@ -321,7 +321,7 @@ export class Scenario {
       if (leader === node) return true;
       if (isMoving || leader?.isReady !== true) return false;
       isMoving = true;
-      leader.member!.leadership.move(node.member!.id, () => {
+      leader.member!.cluster.leadership.move(node.member!.id, () => {
         isMoving = false;
       });
       return false;
@@ -383,7 +383,7 @@ export class Scenario {
         this.#campaign(node);
         break;
       case "defrag":
-        node.member!.defragmenter.request(() => {});
+        node.member!.maintenance.defragmenter.request(() => {});
         break;
       case "shrink":
         node.member!.backend.defragment(() => {});
@@ -452,7 +452,7 @@ export class Scenario {
 
 /** Describes why `node` does not consider the member at `url` a learner. Empty if it does. */
 function describeNonLearner({ member }: SimNode, url: string): string {
-  const found = member!.members.all().find(({ peerUrls }) => peerUrls.includes(url));
+  const found = member!.state.members.all().find(({ peerUrls }) => peerUrls.includes(url));
   if (found === undefined) return `no member has the URL ${url}`;
   if (!found.isLearner) return "the member list has it as a voter";
   const { learners } = member!.status.raftStatus().confState;

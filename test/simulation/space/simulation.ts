@@ -8,7 +8,7 @@
 // The checks use `Ledger` and the public API, and none of the policy's constants.
 
 import assert from "node:assert/strict";
-import type { Member } from "../../../src/server/member/member.ts";
+import type { FullMember } from "../../../src/additions/member.ts";
 import type { AutoCompaction } from "../../../src/server/options.ts";
 import { Column } from "../../../src/state/accounting/prefix-tree.ts";
 import { WatchFlag } from "../../../src/state/watch/watcher.ts";
@@ -44,8 +44,8 @@ const SCALED_LIMITS = {
   "log-snapshots.ts:SNAPSHOT_BYTES": 1 << 20,
   "store.ts:GROWTH_BYTES": 1 << 16,
   WAL_RESERVE_BYTES: 1 << 18,
-  "boot.ts:MAX_MESSAGE_BYTES": 1 << 12,
-  "boot.ts:MAX_INFLIGHT_BYTES": 1 << 16,
+  "raft-node.ts:MAX_MESSAGE_BYTES": 1 << 12,
+  "raft-node.ts:MAX_INFLIGHT_BYTES": 1 << 16,
   MAX_UNAPPLIED_BYTES: 1 << 20,
   MAX_APPLY_QUEUE_BYTES: 1 << 18,
   "compactor.ts:MIN_COMMIT_BYTES": 1 << 14,
@@ -221,8 +221,8 @@ class SpaceSimulation {
   readonly #ledger = new Ledger();
   readonly #groups: Group[] = [];
   /** The revisions that clients have read, and will read again within the window. */
-  readonly #reads: { member: Member; revision: number; atMs: number }[] = [];
-  #watcher: { member: Member; sink: FakeWatchSink } | undefined;
+  readonly #reads: { member: FullMember; revision: number; atMs: number }[] = [];
+  #watcher: { member: FullMember; sink: FakeWatchSink } | undefined;
   #mayBeFull = false;
   /** The members whose disks are full now. */
   #filled: readonly number[] = [];
@@ -412,15 +412,15 @@ class SpaceSimulation {
   }
 
   /** Clients mostly move away from a member that is out of touch. */
-  #pickMember(): Member {
+  #pickMember(): FullMember {
     const cluster = this.#cluster;
-    const ready = (): Member[] => cluster.running.filter((member) => cluster.isReady(member));
+    const ready = (): FullMember[] => cluster.running.filter((member) => cluster.isReady(member));
     assert.ok(cluster.until(() => ready().length > 0));
     const current = ready().filter(({ status }) => status.revision === this.#ledger.revision);
     return this.#random.pick(current.length === 0 || this.#random.oneIn(10) ? ready() : current);
   }
 
-  #write(member: Member): FakeUnary {
+  #write(member: FullMember): FakeUnary {
     const groups = this.#groups;
     const sequence = ++this.#sequence;
     const group = groups[sequence % groups.length]!;
@@ -459,7 +459,7 @@ class SpaceSimulation {
     }
   }
 
-  #txn(member: Member, success: RequestOpInit[]): FakeUnary {
+  #txn(member: FullMember, success: RequestOpInit[]): FakeUnary {
     return this.#cluster.api(member).call(Paths.KV.Txn, encodeTxnRequest({ success }));
   }
 
@@ -470,7 +470,7 @@ class SpaceSimulation {
   }
 
   /** Reads an old revision, and stalls or resumes a watcher that wants previous values. */
-  #readAndWatch(member: Member): void {
+  #readAndWatch(member: FullMember): void {
     const { world } = this.#cluster;
     const revision = Math.max(1, this.#ledger.revision - this.#random.below(20));
     const request = encodeRangeRequest({ key: Buffer.from("/"), revision });
@@ -661,7 +661,7 @@ class SpaceSimulation {
   /** True if a majority is running, and can store another put by its own measurement. */
   get #hasQuorumSpace(): boolean {
     const { running, size } = this.#cluster;
-    const withSpace = running.filter(({ health }) => !health.localReport().diskFull);
+    const withSpace = running.filter(({ admission }) => !admission.report().diskFull);
     return size > 1 && withSpace.length > size / 2;
   }
 
@@ -699,7 +699,7 @@ class SpaceSimulation {
 
   // --- Checks
 
-  #onApplied(member: Member): void {
+  #onApplied(member: FullMember): void {
     const ledger = this.#ledger;
     const { currentRevision, compactRevision, spaceUsage } = member.mvcc;
     if (currentRevision > ledger.revision) ledger.append(member, this.#cluster.world.nowMs);
@@ -791,7 +791,7 @@ class SpaceSimulation {
     cluster.diskOf(cluster.size).availableBytes = Infinity;
     // Gaps that are too short for a leaf stay empty, which matters in a file this small.
     const gapBytes = 8 * this.#recordBytesOf(Math.max(...this.#plan.valueBytes));
-    const isAtRest = ({ backend, state }: Member): boolean => {
+    const isAtRest = ({ backend, state }: FullMember): boolean => {
       const { quotaBytes } = state.quota;
       const usedBytes = ledger.liveBytes + ledger.historyBytes;
       const mustFit = ledger.etcdFileBytes + FILE_HEADROOM_BYTES + gapBytes <= quotaBytes;
@@ -812,7 +812,7 @@ class SpaceSimulation {
     }
     for (const member of cluster.running) {
       assert.deepEqual(member.backend.checkIntegrity(), []);
-      const { resources } = member.health.localReport();
+      const { resources } = member.additions.local.report();
       const du = cluster
         .api(member)
         .invoke(Paths.Admin.Usage, new Uint8Array(0), decodeUsageResponse);
@@ -828,7 +828,7 @@ class SpaceSimulation {
 }
 
 /** The memory of a simulated process: a constant, plus what its key index has allocated. */
-function memoryOf(member: Member | undefined): number {
+function memoryOf(member: FullMember | undefined): number {
   if (member === undefined) return BASE_MEMORY_BYTES;
   const { indexBytes, index, spaceUsage } = member.mvcc;
   const fixedBytes = spaceUsage.tree.counters.byteLength + EMPTY_TABLE_BYTES;

@@ -6,11 +6,11 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import type { ProcessStats } from "../../../src/additions/health/resources.ts";
 import { PeerError } from "../../../src/io/peer-error.ts";
 import { waitFor } from "../../../src/io/task.ts";
 import { THROTTLED_ERROR } from "../../../src/server/admission/admission.ts";
 import { THROTTLE_PREFIX } from "../../../src/server/admission/throttle-keys.ts";
-import type { ProcessStats } from "../../../src/server/health/resources.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
 import { Errors } from "../../../src/wire/errors.ts";
 import { MessageType } from "../../../src/wire/generated/messages/raft.ts";
@@ -83,7 +83,7 @@ function corrupt(cluster: TestCluster, node: number): void {
   cluster.put(cluster.leader!, "b", "<value>");
   cluster.world.runFor(1000);
   flipBitIn(cluster.world.machine(BigInt(node)).disk, "<value>");
-  cluster.member(node).scrubber.start();
+  cluster.member(node).integrity.scrubber.start();
   cluster.world.runFor(5000);
 }
 
@@ -135,14 +135,16 @@ function raiseAlarm(cluster: TestCluster, alarm: AlarmType, node: number): void 
   const memberID = cluster.member(node).id;
   const body = encodeAlarmRequest({ action: AlarmAction.ACTIVATE, memberID, alarm });
   const waiter = { settle: () => {}, fail: () => assert.fail("the alarm was not raised") };
-  cluster.member(1).admission.writeInternal(RequestField.Alarm, body, waiter);
+  cluster.member(1).admission.chain.writeInternal(RequestField.Alarm, body, waiter);
   cluster.world.runFor(100);
 }
 
 function addMember(cluster: TestCluster, isLearner: boolean): void {
   cluster.world.runFor(10_000);
-  cluster.member(1).membership.add([urlOf(4n)], isLearner, () => {});
-  assert.ok(cluster.until(() => cluster.running.every((one) => one.members.all().length === 4)));
+  cluster.member(1).cluster.membership.add([urlOf(4n)], isLearner, () => {});
+  assert.ok(
+    cluster.until(() => cluster.running.every((one) => one.state.members.all().length === 4)),
+  );
 }
 
 const CONDITIONS: Readonly<Record<string, Condition>> = {
@@ -219,9 +221,9 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     status: "HEALTHY",
     options: { autoCompaction: { mode: "periodic", periodMs: 3600_000 } },
     inject: (cluster) => {
-      const { health } = cluster.member(1);
-      const localReport = health.localReport.bind(health);
-      health.localReport = () => ({
+      const { local } = cluster.member(1).additions;
+      const localReport = local.report.bind(local);
+      local.report = () => ({
         ...localReport(),
         retentionCutShort: true,
         historyAgeMs: 900_000,
@@ -453,7 +455,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     status: "HEALTHY",
     inject: (cluster) => {
       const client = { user: "patroni", certificateName: "", address: "10.0.0.21", agent: "" };
-      const { lockouts } = cluster.member(1);
+      const { lockouts } = cluster.member(1).auth;
       for (let count = 0; count < 10; count++) {
         lockouts.onRejected("password", client, Errors.AuthFailed.message);
         cluster.world.runFor(2000);
@@ -485,7 +487,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     inject: (cluster) =>
       injectAndWait(cluster, 60, () => {
         dropMessages(cluster, 3, MessageType.MsgReadIndexResp);
-        cluster.member(3).reads.wait({ ready() {}, fail() {} });
+        cluster.member(3).replication.reads.wait({ ready() {}, fail() {} });
       }),
   },
   "clean-restarts": {
@@ -534,7 +536,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
       cluster.restart(2);
       const kinds = cluster
         .member(2)
-        .events.list()
+        .additions.events.list()
         .map(({ kind }) => kind);
       assert.deepEqual(kinds.slice(-3), ["quarantine", "repair", "startup"]);
     },
@@ -638,7 +640,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
       const expires = Math.round(cluster.wallMs) + 45.5 * MINUTE_MS;
       throttle(cluster, "cn=kube-apiserver", `rate=0&expires=${expires}`);
       const origin = new ClientInfo("10.0.0.1:1", "kube-apiserver");
-      for (const { rateLimiter } of cluster.running) {
+      for (const { rateLimiter } of cluster.running.map(({ admission }) => admission)) {
         for (let n = 0; n < 400; n++) assert.ok(!rateLimiter.passesThrottles("write", origin, ""));
       }
       cluster.status.recordRequests("writes", 400, THROTTLED_ERROR);
@@ -680,7 +682,10 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
         return open(path, options);
       };
       assert.ok(
-        cluster.world.runUntil(() => cluster.member(2).health.backup()!.failing, 2 * MINUTE_MS),
+        cluster.world.runUntil(
+          () => cluster.member(2).additions.backups!.health().failing,
+          2 * MINUTE_MS,
+        ),
       );
       cluster.world.runFor(10_500);
     },

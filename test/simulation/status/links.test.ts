@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { LinkHistory } from "../../../src/server/health/link-history.ts";
+import { LinkHistory } from "../../../src/additions/health/link-history.ts";
 import { BLOCKED_ROUTE_CODES } from "../sim-network.ts";
 import { TestCluster } from "../test-cluster.ts";
 

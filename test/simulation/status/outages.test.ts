@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { evaluateCluster } from "../../../src/additions/health/problems.ts";
 import { PeerError } from "../../../src/io/peer-error.ts";
-import { evaluateCluster } from "../../../src/server/health/problems.ts";
 import { MessageType } from "../../../src/wire/generated/messages/raft.ts";
 import { isUnavailable, type Scrape } from "../../support/critical-alerts.ts";
 import { scrapeAll } from "../cluster/outages.ts";
@@ -117,7 +117,7 @@ test("the first scrape reports failing handshakes, although the Raft streams sti
 
 test("scrapes share their probes, do not wait for frozen peers, and need no quorum", (t) => {
   const cluster = TestCluster.started({ size: 3, status: true });
-  const polls = t.mock.method(cluster.member(1).peerStatus, "poll");
+  const polls = t.mock.method(cluster.member(1).cluster.peerStatus, "poll");
   for (const id of [2n, 3n]) cluster.world.machine(id).pause(60_000);
   cluster.world.runFor(30_000);
   const pages = Array.from({ length: 7 }, () => scrape(cluster)[0]!);

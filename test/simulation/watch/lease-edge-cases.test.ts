@@ -124,7 +124,7 @@ test("a renewal between expiry and its revoke does not bring the lease back", ()
   const member = startSingleMember();
   grant(member, 1n, 5);
   const { renew, ttls } = openKeepAlive(member);
-  member.world.runUntil(() => member.member.leaseClock.remainingSeconds(lease(member)) === 0);
+  member.world.runUntil(() => member.member.leases.clock.remainingSeconds(lease(member)) === 0);
   renew(1n);
   member.world.runFor(2000);
   assert.deepEqual(ttls, [0]);
@@ -133,7 +133,7 @@ test("a renewal between expiry and its revoke does not bring the lease back", ()
 
 function lease(
   member: MemberApi,
-): Parameters<MemberApi["member"]["leaseClock"]["remainingSeconds"]>[0] {
+): Parameters<MemberApi["member"]["leases"]["clock"]["remainingSeconds"]>[0] {
   return member.member.state.leases.find(1n) ?? assert.fail("the lease expired early");
 }
 

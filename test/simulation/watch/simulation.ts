@@ -212,7 +212,7 @@ export class WatchSimulation {
     then: (outcome: ApplyOutcome) => void = () => {},
   ): void {
     const waiter = { settle: then, fail: () => {} };
-    this.member.admission.writeInternal(field, body, waiter);
+    this.member.admission.chain.writeInternal(field, body, waiter);
   }
 
   #putOf(key: string, lease = 0n): RequestOpInit["requestPut"] {
@@ -332,7 +332,8 @@ export class WatchSimulation {
         call.readsImmediately = true;
         call.read(Number.POSITIVE_INFINITY);
       }
-      const { proposals, watch } = this.member;
+      const { proposals } = this.member.replication;
+      const { watch } = this.member;
       return proposals.pendingCount === 0 && !watch.isDelivering && watch.lag().watchers === 0;
     };
     assert.ok(this.world.runUntil(isCaughtUp, TIMEOUT_MS), "a watcher never catches up");

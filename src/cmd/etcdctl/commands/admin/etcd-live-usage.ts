@@ -2,10 +2,10 @@
 // so unlike a snapshot, they cannot make etcd's file grow. The keys are not all read at the same
 // revision, because a compaction would then end the scan.
 
+import { findPatterns, prefixRows, type ScannedKey } from "../../../../additions/usage/usage.ts";
 import { latin1, latin1Bytes } from "../../../../base/latin1.ts";
 import { keyAfter, prefixEnd, SMALLEST_KEY } from "../../../../client/rpc/key-range.ts";
 import { CheckedKv } from "../../../../client/rpc/response-checks.ts";
-import { findPatterns, prefixRows, type ScannedKey } from "../../../../server/usage/usage.ts";
 import { Column } from "../../../../state/accounting/prefix-tree.ts";
 import { SpaceUsage } from "../../../../state/mvcc/space-usage.ts";
 import { Errors } from "../../../../wire/errors.ts";

@@ -1,6 +1,10 @@
 // Builds the health report that a member would send if it ran Quorate instead of etcd. The facts
-// come from each member's client port, and the rules are the server's (server/health/problems.ts).
+// come from each member's client port, and the rules are the server's
+// (additions/health/problems.ts).
 
+import { namesOf } from "../../../../additions/health/observation.ts";
+import { evaluateCluster } from "../../../../additions/health/problems.ts";
+import { evaluateResource } from "../../../../additions/health/resources.ts";
 import { listOf } from "../../../../base/english.ts";
 import { MIN_PEER_VERSION } from "../../../../base/etcd-version.ts";
 import { THRESHOLDS } from "../../../../base/health-thresholds.ts";
@@ -10,9 +14,6 @@ import type { CallEngine } from "../../../../client/rpc/call-engine.ts";
 import { Cluster } from "../../../../client/rpc/generated/cluster.ts";
 import { Maintenance } from "../../../../client/rpc/generated/maintenance.ts";
 import { requiredField } from "../../../../client/rpc/response-checks.ts";
-import { namesOf } from "../../../../server/health/observation.ts";
-import { evaluateCluster } from "../../../../server/health/problems.ts";
-import { evaluateResource } from "../../../../server/health/resources.ts";
 import { compareMajorMinor, idText } from "../../../../state/members.ts";
 import {
   type HealthReport,
