@@ -23,7 +23,7 @@ import type { ServiceContext } from "./context.ts";
  * Maximum size of a response that is encoded directly into the output buffer, without yielding to
  * the event loop. Encoding this much takes well under 1 ms.
  */
-export const MAX_IN_PLACE_BYTES: number = 256 << 10;
+const MAX_IN_PLACE_BYTES = 256 << 10;
 
 /** A response of up to this size never waits for memory, because waiting would take as much. */
 const MAX_UNDELAYED_BYTES = 4096;
