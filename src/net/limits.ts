@@ -158,12 +158,6 @@ export const MIN_READ_BYTES_PER_SECOND: number = 256 * 1024;
 /** Long enough for a garbage collection in the client, or for a few retransmissions. */
 export const STOPPED_READER_SECONDS = 4;
 
-/**
- * A socket's backlog of this size is charged to the memory budget as it grows and shrinks. A
- * smaller one is charged once a second, which saves a callback for each small write.
- */
-export const MIN_TRACKED_BACKLOG_BYTES: number = 64 * 1024;
-
 /** Limits the total size of the large requests that one connection receives concurrently. */
 export const MAX_LARGE_REQUEST_BYTES: number = 64 * MIB;
 /** A partially received request is aborted if no more of it arrives within this timeout. */

@@ -13,6 +13,12 @@ export const OUTPUT_BUFFER_BYTES = 65_536;
  */
 export const BULK_BUFFER_BYTES: number = 320 * 1024;
 
+/**
+ * A socket's backlog of this size is charged to the memory budget as it grows and shrinks. A
+ * smaller one is charged once a second, which saves a callback for each small write.
+ */
+export const MIN_TRACKED_BACKLOG_BYTES: number = 64 * 1024;
+
 /** Returns an uninitialized buffer of at least `sizeBytes`, to be released to `bufferPool`. */
 export function acquireOutputBuffer(sizeBytes: number): Uint8Array {
   if (sizeBytes <= OUTPUT_BUFFER_BYTES) return bufferPool.acquire(OUTPUT_BUFFER_BYTES);

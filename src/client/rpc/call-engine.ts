@@ -27,7 +27,7 @@ import {
 } from "../../net/grpc/client-errors.ts";
 import type { Metadata } from "../../net/http2/client/request-encoder.ts";
 import { Errors } from "../../wire/errors.ts";
-import { Paths } from "../../wire/generated/services.ts";
+import { LeasePaths } from "../../wire/generated/paths/lease.ts";
 import { ProtoError } from "../../wire/protobuf/reader.ts";
 import { Code, isError, RpcError } from "../../wire/status.ts";
 import { Balancer, withTimeout } from "./balancer.ts";
@@ -318,7 +318,7 @@ export class CallEngine {
       // that the caller knows that the outcome is unknown. The exception is a lease call whose last
       // error states whether the lease exists, which settles the outcome.
       const isConclusive =
-        (method.path === Paths.Lease.LeaseRevoke && isError(error, Errors.LeaseNotFound)) ||
+        (method.path === LeasePaths.LeaseRevoke && isError(error, Errors.LeaseNotFound)) ||
         isError(error, Errors.LeaseExist);
       throw isConclusive ? error : (ambiguousErrors[0] ?? error);
     } finally {

@@ -17,7 +17,8 @@ import { stallMeter } from "../../io/stall-meter.ts";
 import { ClientInfo } from "../../wire/rpc.ts";
 import { ReadMeter } from "../backpressure.ts";
 import type { LimitReports, TransportLimit } from "../limit-reports.ts";
-import { LINGER_MS, MIN_TRACKED_BACKLOG_BYTES } from "../limits.ts";
+import { LINGER_MS } from "../limits.ts";
+import { MIN_TRACKED_BACKLOG_BYTES } from "../output-buffers.ts";
 import { clientNameOf, clientNetworkOf, remoteAddressOf } from "../remote-address.ts";
 import {
   type BodySink,

@@ -7,8 +7,11 @@
 // otherwise after the write completes.
 
 import { bufferPool } from "../../base/buffer-pool.ts";
-import { MIN_TRACKED_BACKLOG_BYTES } from "../limits.ts";
-import { acquireOutputBuffer, BULK_BUFFER_BYTES } from "../output-buffers.ts";
+import {
+  acquireOutputBuffer,
+  BULK_BUFFER_BYTES,
+  MIN_TRACKED_BACKLOG_BYTES,
+} from "../output-buffers.ts";
 
 /** The part of a socket that this file needs. */
 interface ByteSink {
