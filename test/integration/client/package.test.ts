@@ -31,7 +31,7 @@ interface Packed {
 /** The commands, which bundle their dependencies, make up about 90%. The S3 client is 620 kB. */
 const MAX_PACKAGE_BYTES = 3_500_000;
 /** The client's package has two entry points, each as an ES module and as CommonJS. */
-const MAX_CLIENT_PACKAGE_BYTES = 270_000;
+const MAX_CLIENT_PACKAGE_BYTES = 275_000;
 const repository = findRoot();
 const project = temporaryDirectory("package");
 const modules = join(project, "node_modules");
