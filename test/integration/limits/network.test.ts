@@ -133,9 +133,9 @@ async function run(t: TestContext, seed: number, events: string[]): Promise<void
       `--cert-file=${certFile}`,
       `--key-file=${keyFile}`,
       "--heartbeat-interval=100",
-      // The members share one thread, which small limits make slow. An election would lose the
-      // forwarded writes, and the request timeout is derived from this setting too.
-      "--election-timeout=5000",
+      "--election-timeout=2000",
+      // If the host's disk stalls, an election or the request timeout fails the writes in flight.
+      "--unsafe-no-fsync",
       "--bcrypt-cost=4",
       "--snapshot-count=10",
       `--snapshot-catchup-entries=${random.pick([2, 5000])}`,
