@@ -121,3 +121,17 @@ test("the rotation options have etcd's defaults, units and errors", () => {
       "logRotationConfig.Logger.maxsize of type int",
   });
 });
+
+test("a file that is rotated during a cleanup does not count as one from the future", async () => {
+  const folder = mkdtempSync(join(root, "f-"));
+  const [older, newer] = ["etcd-2026-01-31T11-00-00.000.log", "etcd-2026-01-31T12-00-01.000.log"];
+  writeFileSync(join(folder, older), "");
+  // The rotation happens just after the cleanup has read the clock.
+  const file = new RotatingFile(join(folder, "etcd.log"), { ...SMALL, maxBackups: 1 }, () => {
+    writeFileSync(join(folder, newer), "");
+    return NOON;
+  });
+  await file.tidied();
+  file.close();
+  assert.ok(readdirSync(folder).includes(newer));
+});

@@ -140,11 +140,13 @@ export class RotatingFile {
     isLocalTime,
   }: RotationConfig): Promise<void> {
     const folder = dirname(this.#path);
+    // List the files before reading the clock, because a file can be rotated in the meantime.
+    const names = await readdir(folder);
     const nowMs = this.#wallMs();
     // A backup dated in the future was written while the clock was ahead, so treat it as oldest.
     const ageMs = ({ wallMs }: Backup): number =>
       wallMs > nowMs ? Number.MAX_SAFE_INTEGER - wallMs : nowMs - wallMs;
-    const backups = (await readdir(folder))
+    const backups = names
       .map((name) => ({ name, wallMs: backupTime(this.#path, name, isLocalTime) }))
       .filter((entry): entry is Backup => entry.wallMs !== undefined)
       .sort((left, right) => ageMs(left) - ageMs(right));
