@@ -53,6 +53,9 @@ async function stopMembers(browser: Browser): Promise<void> {
     await checkAccessibility(page);
 
     await navigate(page, "");
+    // The listing has made m1 withdraw that backup, so wait until m2 knows of its replacement.
+    await until(() => listBackups(backupDir).length === 2, atIntervals);
+    await pollUntil(page, /^HEALTHY.*Revision \d+ on m1\n/s);
     await m1.stop("SIGTERM");
     await pollUntil(page, /Last backup\s+\d+s ago\s+Revision \d+ on m1, which is unreachable/);
     await screenshot(page, "backup-member-down");
