@@ -138,17 +138,20 @@ spec:
                 command: [etcdctl, member, ok-to-stop, --self, --wait={{ $stopWaitSeconds }}s, --isolation-timeout=10s]
           {{- end }}
           # /livez also succeeds while the member loads its data, waits to join or has no quorum,
-          # because a restart would not help in those states.
+          # because a restart would not help in those states. A frozen member ignores SIGTERM, so
+          # these probes have their own grace period, without the wait for the quorum.
           startupProbe:
             httpGet: { path: /livez, port: metrics }
             periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 150
+            terminationGracePeriodSeconds: 30
           livenessProbe:
             httpGet: { path: /livez, port: metrics }
             periodSeconds: 10
             timeoutSeconds: 10
             failureThreshold: 6
+            terminationGracePeriodSeconds: 30
           readinessProbe:
             httpGet: { path: /readyz, port: metrics }
             periodSeconds: 2

@@ -209,6 +209,8 @@ test("a pod waits for ok-to-stop within its grace period, if the cluster can spa
     const hook = spec.containers[0].lifecycle.preStop.exec.command.join(" ");
     assert.ok(hook.startsWith(`etcdctl member ok-to-stop --self --wait=${seconds}s `), hook);
     assert.ok(spec.terminationGracePeriodSeconds > seconds);
+    for (const probe of ["startupProbe", "livenessProbe"])
+      assert.equal(spec.containers[0][probe].terminationGracePeriodSeconds, 30, probe);
   }
   for (const replicas of [1, 2])
     assert.equal(specOf({ replicas }).containers[0].lifecycle, undefined);
