@@ -40,6 +40,14 @@ interface ReadOptions {
   readonly endSub?: number | undefined;
 }
 
+/**
+ * Declares `endSub` up front. Adding it to a spread copy would give each view its own hidden class,
+ * and every access to it would miss V8's inline caches.
+ */
+class OwnView extends RangeView implements ReadView {
+  endSub: number | undefined = undefined;
+}
+
 export class DeferredRead implements ResponseBody {
   /**
    * The encoded size of the KeyValues, the response's `count` and `more`, and its number of keys.
@@ -62,17 +70,17 @@ export class DeferredRead implements ResponseBody {
   #range: SizedRange | undefined;
   isMeasured = false;
 
-  /** Returns the read of a RangeRequest. `view` has offsets into `bytes`, and is kept. */
+  /** Returns the read of a RangeRequest. `view` has offsets into `bytes`. Neither is kept. */
   static ofRange(mvcc: Mvcc, bytes: Uint8Array, view: RangeView, at: ReadOptions): DeferredRead {
-    return new DeferredRead(mvcc, bytes, view, view, at);
+    return new DeferredRead(mvcc, bytes, view, Object.assign(new OwnView(), view), at);
   }
 
   /** Returns the read of the values that a put or a delete replaces. */
   static ofPrevious(mvcc: Mvcc, bytes: Uint8Array, keys: Keys, at: ReadOptions): DeferredRead {
-    return new DeferredRead(mvcc, bytes, keys, new RangeView(), at);
+    return new DeferredRead(mvcc, bytes, keys, new OwnView(), at);
   }
 
-  private constructor(mvcc: Mvcc, bytes: Uint8Array, keys: Keys, view: ReadView, at: ReadOptions) {
+  private constructor(mvcc: Mvcc, bytes: Uint8Array, keys: Keys, view: OwnView, at: ReadOptions) {
     this.#mvcc = this.#source = mvcc;
     this.#tag = at.tag;
     // Copy the keys, because the request may be a thousand times larger.
