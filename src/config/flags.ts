@@ -467,7 +467,7 @@ class FeatureSection {
       "snapshot-catchup-entries",
       uint64,
       5000,
-      "Number of Raft entries by which a follower may lag before it gets a snapshot. If the database exceeds 64 MiB, it catches up from the WAL instead where possible.",
+      "Number of Raft entries by which a follower may lag before it gets a snapshot. If the database exceeds 64 MiB, it catches up from the WAL instead if that is faster.",
     ),
   );
   readonly downgradeCheckMs: MemberFlag<number> = since(

@@ -13,7 +13,8 @@
 //
 // A follower applies puts faster than it runs the compactions between them, so a replay can grow
 // its database far beyond the leader's. If that could raise NOSPACE, it gets a snapshot instead.
-// Otherwise a replay is preferable, because a snapshot cancels watches on compacted revisions.
+// It also gets one if that is faster. Otherwise a replay is preferable, because a snapshot cancels
+// watches on compacted revisions.
 //
 // A follower that is slower than the cluster's writes exceeds any budget. It then needs another
 // snapshot, which is logged, counted and reported in `status`.
@@ -40,6 +41,11 @@ import type { ServerMetrics } from "../server-metrics.ts";
  * is more than --snapshot-catchup-entries behind, as in etcd.
  */
 const LARGE_DATABASE_BYTES = 64 << 20;
+/**
+ * Replaying a byte of the WAL takes this many times as long as installing a byte of the database,
+ * because it is written to both files, and applied in between.
+ */
+const REPLAY_COST_RATIO = 2;
 /**
  * The WAL that is kept for a follower may be this many times as large as the database. That is
  * enough as long as a snapshot is sent and installed at half the rate at which clients write.
@@ -150,7 +156,9 @@ export class WalCatchUp implements CompactedLog {
     // `fitsQuota` is based on this member's file, and after a long absence, the follower's file may
     // be larger.
     const isLarge = backend.sizeBytes >= LARGE_DATABASE_BYTES;
-    if (isLarge && fitsQuota && hasAutoMaintenance && !mayHaveEtcdPeer()) return true;
+    const mayReplayMany = isLarge && fitsQuota && hasAutoMaintenance && !mayHaveEtcdPeer();
+    if (mayReplayMany && REPLAY_COST_RATIO * wal.estimateBytesFrom(next) <= backend.sizeBytes)
+      return true;
     return raft.commit - next < options.snapshotCatchupEntries && next > raft.compactedTerms.first;
   }
 

@@ -91,6 +91,11 @@ export class SegmentFiles {
     return this.#segmentBytes;
   }
 
+  /** The number of bytes in the last segment. */
+  get offset(): number {
+    return this.#offset;
+  }
+
   /**
    * How much more can be written without any free disk space. It makes a system call. The next
    * segment does not count, because the write that fills this one extends it.

@@ -111,3 +111,14 @@ test("the terms of entries that a snapshot has replaced are unknown", () => {
   const terms = fixture.run(readTerms(fixture, wal, 3, { index: 8, term: 2 }));
   assert.deepEqual([terms.first, terms.term(7)], [7, 2]);
 });
+
+test("the estimated size of the entries from an index on does not count whole segments", () => {
+  const fixture = new Fixture(/* seed */ 1, /* segmentBytes */ 50_000);
+  for (let index = 1; index <= 120; index++) fixture.append(index, /* term */ 1, 1000);
+  assert.equal(fixture.wal.segments.length, 3);
+  for (const index of [1, 30, 60, 100, 115, 121]) {
+    const expected = (121 - index) * 1030;
+    const actual = fixture.wal.estimateBytesFrom(index);
+    assert.ok(Math.abs(actual - expected) < 3000, `${actual} bytes from ${index}`);
+  }
+});

@@ -199,6 +199,24 @@ export class Wal {
     return (this.segments.at(-1)!.sequence - first.sequence + 1) * this.#files.segmentBytes;
   }
 
+  /**
+   * Like `sizeBytesFrom`, but estimates the size of the entries themselves. It assumes that the
+   * entries in one segment are of equal size.
+   */
+  estimateBytesFrom(index: number): number {
+    const first = findSegment(this, index);
+    if (first === undefined) return Number.POSITIVE_INFINITY;
+    const { segmentBytes, offset } = this.#files;
+    const second = this.segments.find(({ sequence }) => sequence > first.sequence);
+    const endIndex = second?.firstIndex ?? this.#lastIndex + 1;
+    const skippedShare = Math.min(
+      1,
+      (index - first.firstIndex) / (endIndex - first.firstIndex || 1),
+    );
+    const skippedBytes = skippedShare * (second === undefined ? offset : segmentBytes);
+    return this.sizeBytesFrom(index) - segmentBytes + offset - skippedBytes;
+  }
+
   /** True if no write is in progress or queued, so that `close` releases the files immediately. */
   get isIdle(): boolean {
     return !this.#isAppending && !this.#isWriting;

@@ -21,6 +21,8 @@ const OPTIONS = {
   backendBatchIntervalMs: 5,
 };
 const LARGE_DATABASE = { isLarge: true, autoMaintenance: "on" } as const;
+/** The data that a large database starts with, so that replaying a few writes is cheaper. */
+const BALLAST_BYTES = 600_000;
 
 /** Three members, one of which is about to lag. */
 class Fixture {
@@ -39,8 +41,9 @@ class Fixture {
       LARGE_DATABASE_BYTES: isLarge ? 0 : undefined,
     });
     const cluster = TestCluster.started({ size: 3, log, options: { ...OPTIONS, ...options } });
-    assert.ok(cluster.awaitApplied());
     this.cluster = cluster;
+    if (isLarge) this.write(1, BALLAST_BYTES);
+    assert.ok(cluster.awaitApplied());
     this.laggard = cluster.numberOf(cluster.followers[0]!);
   }
 
@@ -48,11 +51,10 @@ class Fixture {
     return this.messages.filter((message) => message === "sending merged snapshot").length;
   }
 
-  /** Writes 1 KB at a time. */
-  write(count: number): void {
+  write(count: number, valueBytes = 1000): void {
     const { cluster } = this;
     for (let at = 0; at < count; at++) {
-      cluster.put(cluster.leader!, `key${this.#writeCount++}`, "x".repeat(1000));
+      cluster.put(cluster.leader!, `key${this.#writeCount++}`, "x".repeat(valueBytes));
       assert.ok(cluster.awaitResponses());
       cluster.world.runFor(10);
     }
@@ -120,6 +122,17 @@ test("a leader serves the WAL that it wrote before it restarted", () => {
   fixture.assertCatchesUp(0);
 });
 
+test("a follower gets a snapshot if replaying its entries would take longer", () => {
+  const fixture = new Fixture({ ...LARGE_DATABASE, maxWals: 0 });
+  const { cluster, laggard } = fixture;
+  cluster.crash(laggard);
+  fixture.write(100);
+  fixture.assertCatchesUp(0);
+  cluster.crash(laggard);
+  fixture.write(500, /* valueBytes */ 4000);
+  fixture.assertCatchesUp(1);
+});
+
 test("a corrupted WAL is not sent", () => {
   const fixture = new Fixture(LARGE_DATABASE);
   const { cluster, laggard } = fixture;
@@ -132,7 +145,8 @@ test("a corrupted WAL is not sent", () => {
 
 for (const options of [LARGE_DATABASE, { snapshotCatchupEntries: 5000 }]) {
   test(`entries that might exceed the quota are not replayed: ${JSON.stringify(options)}`, () => {
-    const fixture = new Fixture({ ...options, maxWals: 0, quotaBackendBytes: 700_000 });
+    const quotaBackendBytes = 700_000 + ("isLarge" in options ? BALLAST_BYTES : 0);
+    const fixture = new Fixture({ ...options, maxWals: 0, quotaBackendBytes });
     const { cluster, laggard } = fixture;
     cluster.crash(laggard);
     fixture.write(20);
