@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
+import { overrideLimits } from "../../../test/support/override-limits.ts";
 import { latin1Bytes } from "../../base/latin1.ts";
 import { KeyArena } from "./key-arena.ts";
 
@@ -46,4 +47,12 @@ test("a shared prefix is stored only once", () => {
     arena.set(slot, key, 0, key.length);
   }
   assert.ok(arena.memoryBytes < 12 * count, `${arena.memoryBytes / count} bytes for a key`);
+});
+
+test("a key can share a prefix with a first key that is too long to be stored inline", () => {
+  overrideLimits({ MAX_INLINE_KEY_BYTES: 16 });
+  const arena = new KeyArena();
+  const keys = ["k".repeat(100), "kk/1"];
+  for (const [slot, key] of keys.entries()) arena.set(slot, latin1Bytes(key), 0, key.length);
+  assert.deepEqual([arena.keyOf(0), arena.keyOf(1)], keys);
 });

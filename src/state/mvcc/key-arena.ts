@@ -171,7 +171,8 @@ export class KeyArena {
     const block = this.#blocks[slot >>> BLOCK_BITS]!;
     const at = slot & BLOCK_MASK;
     if (block.usedBytes === 0) {
-      block.bytes[0] = Math.min(end - start, MAX_SHARED_BYTES);
+      // The base key must fit in `keyScratch`.
+      block.bytes[0] = Math.min(end - start, MAX_SHARED_BYTES, MAX_INLINE_KEY_BYTES);
       block.usedBytes = copyRange(block.bytes, 1, bytes, start, start + block.bytes[0]);
       block.base = baseOf(block.bytes);
     }
