@@ -13,8 +13,9 @@
 //
 // A follower applies puts faster than it runs the compactions between them, so a replay can grow
 // its database far beyond the leader's. If that could raise NOSPACE, it gets a snapshot instead.
-// It also gets one if that is faster. Otherwise a replay is preferable, because a snapshot cancels
-// watches on compacted revisions.
+// A follower that is more than --snapshot-catchup-entries behind also gets a snapshot if that is
+// faster. Otherwise a replay is preferable, because a snapshot cancels watches on compacted
+// revisions.
 //
 // A follower that is slower than the cluster's writes exceeds any budget. It then needs another
 // snapshot, which is logged, counted and reported in `status`.
@@ -156,9 +157,8 @@ export class WalCatchUp implements CompactedLog {
     // `fitsQuota` is based on this member's file, and after a long absence, the follower's file may
     // be larger.
     const isLarge = backend.sizeBytes >= LARGE_DATABASE_BYTES;
-    const mayReplayMany = isLarge && fitsQuota && hasAutoMaintenance && !mayHaveEtcdPeer();
-    if (mayReplayMany && REPLAY_COST_RATIO * wal.estimateBytesFrom(next) <= backend.sizeBytes)
-      return true;
+    const isFaster = REPLAY_COST_RATIO * wal.estimateBytesFrom(next) <= backend.sizeBytes;
+    if (isLarge && isFaster && fitsQuota && hasAutoMaintenance && !mayHaveEtcdPeer()) return true;
     return raft.commit - next < options.snapshotCatchupEntries && next > raft.compactedTerms.first;
   }
 

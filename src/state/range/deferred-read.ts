@@ -41,10 +41,10 @@ interface ReadOptions {
 }
 
 /**
- * Declares `endSub` up front. Adding it to a spread copy would give each view its own hidden class,
- * and every access to it would miss V8's inline caches.
+ * A read's private copy of its request. It declares `endSub`, because adding that to a spread copy
+ * would give each copy its own hidden class, and every access would miss V8's inline caches.
  */
-class OwnView extends RangeView implements ReadView {
+class RangeViewCopy extends RangeView implements ReadView {
   endSub: number | undefined = undefined;
 }
 
@@ -72,15 +72,21 @@ export class DeferredRead implements ResponseBody {
 
   /** Returns the read of a RangeRequest. `view` has offsets into `bytes`. Neither is kept. */
   static ofRange(mvcc: Mvcc, bytes: Uint8Array, view: RangeView, at: ReadOptions): DeferredRead {
-    return new DeferredRead(mvcc, bytes, view, Object.assign(new OwnView(), view), at);
+    return new DeferredRead(mvcc, bytes, view, Object.assign(new RangeViewCopy(), view), at);
   }
 
   /** Returns the read of the values that a put or a delete replaces. */
   static ofPrevious(mvcc: Mvcc, bytes: Uint8Array, keys: Keys, at: ReadOptions): DeferredRead {
-    return new DeferredRead(mvcc, bytes, keys, new OwnView(), at);
+    return new DeferredRead(mvcc, bytes, keys, new RangeViewCopy(), at);
   }
 
-  private constructor(mvcc: Mvcc, bytes: Uint8Array, keys: Keys, view: OwnView, at: ReadOptions) {
+  private constructor(
+    mvcc: Mvcc,
+    bytes: Uint8Array,
+    keys: Keys,
+    view: RangeViewCopy,
+    at: ReadOptions,
+  ) {
     this.#mvcc = this.#source = mvcc;
     this.#tag = at.tag;
     // Copy the keys, because the request may be a thousand times larger.
