@@ -140,7 +140,7 @@ export const Records: {
   joined: {
     fileName: "quorate-joined",
     version: 1,
-    description: "The same record, after a WAL has used the ID",
+    description: "The same member ID, after a WAL has used it",
     belongsTo: "directory",
     ifCorrupted: {
       action: "discard",
@@ -164,7 +164,7 @@ export const Records: {
     fileName: "quorate-evicted",
     version: 1,
     description:
-      "[Makes the next startup set the data aside](auto-join.md#joining-again-after-an-eviction), if the WAL is still the evicted member's",
+      "A note that this member [was evicted](auto-join.md#joining-again-after-an-eviction). The next startup sets the data aside if the WAL is still that member's",
     belongsTo: "directory",
     ifCorrupted: {
       action: "discard",
@@ -193,7 +193,7 @@ export const Records: {
     fileName: "quorate-started",
     version: 1,
     description:
-      "That Quorate has started here before, so that [`--auth-legacy-access`](../COMPATIBILITY.md#calls-without-a-login) is no longer required",
+      "A note that Quorate has started here before, so that [`--auth-legacy-access`](../COMPATIBILITY.md#calls-without-a-login) is no longer required",
     belongsTo: "directory",
     ifCorrupted: { action: "assume", value: true, effect: "the setting is not required" },
   },
@@ -237,7 +237,8 @@ export const Records: {
   lostEntries: {
     fileName: "quorate-lost-entries",
     version: 1,
-    description: "[An acknowledged index that the WAL must reach](integrity.md#damaged-files)",
+    description:
+      "An index that this member is known to have acknowledged, although [its WAL has lost it](integrity.md#damaged-files)",
     belongsTo: "history",
     ifCorrupted: {
       action: "assume",
@@ -248,7 +249,8 @@ export const Records: {
   abstention: {
     fileName: "quorate-abstention",
     version: 1,
-    description: "[That the member must not vote yet](replication.md#a-member-without-data)",
+    description:
+      "The reason why the member [must not vote yet](replication.md#a-member-without-data)",
     belongsTo: "history",
     ifCorrupted: {
       action: "assume",
@@ -269,7 +271,8 @@ export const Records: {
   timelineClaim: {
     fileName: "quorate-timeline-claim",
     version: 1,
-    description: "[What tells this data directory from a copy of it](backup.md#timelines)",
+    description:
+      "[The claims that this member has stored with its backups](backup.md#claims), so that it can recognize a clone's",
     belongsTo: "history",
     ifCorrupted: { action: "discard", effect: "the member keeps its timeline" },
   },
