@@ -12,8 +12,9 @@ updates:
       # Moving to another release line needs benchmarks, and a change to .nvmrc.
       - dependency-name: "node-linux-*"
         update-types: ["version-update:semver-major"]
-      # These must have the version of koffi in the root package, so update them together with it.
+      # These must have the version of their package in the root, so update them together with it.
       - dependency-name: "@koromix/*"
+      - dependency-name: "@node-rs/*"
 
   - package-ecosystem: npm
     directories: [/, /tools/lint, /test/fuzz/jazzer]

@@ -1,26 +1,28 @@
-// CRC-32C (Castagnoli, reflected polynomial 0x82f63b78), using slicing-by-8 for short inputs and
-// slicing-by-16 for long inputs. Table t holds the CRC contribution of a byte that is followed by t
-// more bytes.
+// CRC-32C (Castagnoli). Long inputs go to the CPU's CRC instruction where a program has loaded the
+// addon for it (io/hardware-crc.ts). The client library has none, and uses only the tables. Table t
+// holds the CRC contribution of a byte that is followed by t more bytes.
 
-const POLYNOMIAL = 0x82f63b78;
+/** Returns the unsigned CRC of `bytes`, continuing from the unsigned CRC `previous`. */
+export type NativeCrc = (bytes: Uint8Array, previous: number) => number;
 
 /**
- * The minimum input length for slicing-by-16. It reads 32-bit words through a DataView, which is
- * 1.7x faster, but allocating the DataView pays off only for long inputs.
- * @atLeast 16 One iteration reads 16 bytes.
+ * For fewer bytes, a native call or a new DataView costs more than it saves.
+ * @atLeast 16 One iteration of slicing-by-16 reads 16 bytes.
  */
-const SLICE_16_MIN_BYTES = 512;
+const MIN_BULK_BYTES = 256;
 /**
  * The minimum input length for slicing-by-16 in `Crc32c`. It exceeds the length of a revision key,
  * which comes from another array and would otherwise evict the cached DataView for every record.
  */
 const MIN_VIEWED_BYTES = 32;
 
-/**
- * 16 consecutive tables of 256 words, so table t begins at offset 256 * t. The words are signed so
- * that V8 does not box them.
- */
-const tables = makeTables();
+const tables = makeTables(0x82f63b78, 16);
+let native: NativeCrc | undefined;
+
+/** Makes this thread use `implementation` for long inputs. */
+export function setNativeCrc32c(implementation: NativeCrc): void {
+  native = implementation;
+}
 
 /**
  * Returns the unsigned checksum of `bytes[start, end)`. To checksum incrementally, pass the result
@@ -32,13 +34,26 @@ export function crc32c(
   end: number = bytes.length,
   previous = 0,
 ): number {
-  const t = tables;
+  const length = end - start;
+  if (length < MIN_BULK_BYTES) return sliceBy8(tables, bytes, start, end, previous);
+  if (native !== undefined) {
+    return native(new Uint8Array(bytes.buffer, bytes.byteOffset + start, length), previous >>> 0);
+  }
+  const at = end - (length % 16);
+  const view = new DataView(bytes.buffer, bytes.byteOffset, end);
+  return sliceBy8(tables, bytes, at, end, ~updateSlice16(view, start, at, ~previous));
+}
+
+/** Computes the CRC for which `makeTables` has made at least eight tables in `t`. */
+export function sliceBy8(
+  t: Int32Array,
+  bytes: Uint8Array,
+  start: number,
+  end: number,
+  previous: number,
+): number {
   let crc = ~previous;
   let at = start;
-  if (end - start >= SLICE_16_MIN_BYTES) {
-    at = end - ((end - start) % 16);
-    crc = updateSlice16(new DataView(bytes.buffer, bytes.byteOffset, end), start, at, crc);
-  }
   for (const wordsEnd = end - 7; at < wordsEnd; at += 8) {
     crc ^= bytes[at]! | (bytes[at + 1]! << 8) | (bytes[at + 2]! << 16) | (bytes[at + 3]! << 24);
     crc =
@@ -72,7 +87,7 @@ export class Crc32c {
   update(bytes: Uint8Array, start = 0, end: number = bytes.length): void {
     let at = start;
     let crc = this.#state;
-    if (end - start >= MIN_VIEWED_BYTES) {
+    if (end - start >= MIN_VIEWED_BYTES && end - start < MIN_BULK_BYTES) {
       if (bytes !== this.#bytes) {
         this.#bytes = bytes;
         this.#view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
@@ -112,11 +127,15 @@ function wordContribution(word: number, table: number): number {
   );
 }
 
-function makeTables(): Int32Array {
-  const words = new Int32Array(16 * 256);
+/**
+ * Returns `count` consecutive tables of 256 words for a reflected polynomial. The words are signed
+ * so that V8 does not box them.
+ */
+export function makeTables(polynomial: number, count: number): Int32Array {
+  const words = new Int32Array(count * 256);
   for (let byte = 0; byte < 256; byte++) {
     let crc = byte;
-    for (let bit = 0; bit < 8; bit++) crc = (crc >>> 1) ^ ((crc & 1) === 1 ? POLYNOMIAL : 0);
+    for (let bit = 0; bit < 8; bit++) crc = (crc >>> 1) ^ ((crc & 1) === 1 ? polynomial : 0);
     words[byte] = crc;
   }
   for (let at = 256; at < words.length; at++) {

@@ -6,6 +6,7 @@ import { existsSync } from "node:fs";
 import { dirname, resolve } from "node:path";
 import { humanSize } from "../base/human-size.ts";
 import type { EtcdConfig } from "../config/flags.ts";
+import { useHardwareCrcs } from "../io/hardware-crc.ts";
 import { mappableBytes, threadLimit } from "../io/host-limits.ts";
 import { loadLibc } from "../io/libc.ts";
 
@@ -22,8 +23,8 @@ export function checkHost(config: EtcdConfig): string | undefined {
 }
 
 /**
- * Loads the native addon, without which a member would lack its file locks, its disk reserve and
- * its guard against costly certificate chains. Returns why that failed, or else undefined.
+ * Loads the native addons. Without koffi, a member would lack its file locks, its disk reserve and
+ * its guard against costly certificate chains. Returns why koffi is unavailable, or else undefined.
  */
 export function checkAddon({ dataDir }: EtcdConfig): string | undefined {
   // If /tmp is noexec or read-only, a release binary extracts the addon to the data volume.
@@ -31,6 +32,7 @@ export function checkAddon({ dataDir }: EtcdConfig): string | undefined {
   while (!existsSync(directory)) directory = dirname(directory);
   try {
     loadLibc(directory);
+    useHardwareCrcs(directory);
     return undefined;
   } catch (error) {
     return (error as Error).message;

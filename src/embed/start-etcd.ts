@@ -22,6 +22,7 @@ import { type ConfigDeps, loadConfig, StartupAborted } from "../daemon/load-conf
 import type { Host } from "../daemon/process.ts";
 import { type RunningMember, start } from "../daemon/start.ts";
 import { LeveledLogger } from "../daemon/telemetry/logger.ts";
+import { useHardwareCrcs } from "../io/hardware-crc.ts";
 import type { Disk } from "../io/io.ts";
 import { loadLibc } from "../io/libc.ts";
 import { MemoryDisk } from "../io/memory-disk.ts";
@@ -73,6 +74,7 @@ export async function startEtcd(options: StartOptions = {}): Promise<EmbeddedClu
     throw new TypeError("startEtcd: dataDir cannot be used together with memory");
   }
   loadLibc();
+  useHardwareCrcs();
   const isOnTempDisk = options.dataDir === undefined && options.memory !== true;
   const tempDir =
     options.dataDir === undefined ? mkdtempSync(join(tmpdir(), "quorate-")) : undefined;

@@ -13,7 +13,7 @@ test("only a platform's own function may be missing", () => {
 test("worker threads inherit koffi's path, so that they do not search for it", () => {
   loadLibc();
   const modulePath = createRequire(import.meta.url).resolve("koffi");
-  assert.deepEqual(getEnvironmentData("quorate.koffi"), { modulePath });
+  assert.deepEqual(getEnvironmentData("quorate.koffi"), modulePath);
 });
 
 test("discarding a buffer drops its pages, but not those that it shares", {

@@ -4,13 +4,11 @@
 //
 // A member loads koffi before it starts, and nothing works around its absence. Other programs load
 // it on first use, so client commands, which need none of these functions, work without it.
-// Release binaries embed koffi's native addon without its JavaScript wrapper, because we use only
-// the addon.
 
-import { createRequire } from "node:module";
 import { getSystemErrorName } from "node:util";
 import { errorCode } from "../base/file-error.ts";
-import { embeddedFile, loadAddon } from "./embedded-files.ts";
+import { loadAddon } from "./addons.ts";
+import { isSingleExecutable } from "./embedded-files.ts";
 
 /** Returns the result of the C function. If it is negative, `lastError` has the reason. */
 export interface LibcFunction {
@@ -38,22 +36,10 @@ interface Library {
   readonly handle: ReturnType<Koffi["load"]>;
 }
 
-/**
- * Where koffi was found. Worker threads inherit this, because a bundled worker has no path of its
- * own, and would search for packages in the working directory, which another user may control.
- */
-interface KoffiSource {
-  readonly modulePath?: string;
-  readonly fallbackDir?: string | undefined;
-}
-
-const SOURCE_KEY = "quorate.koffi";
-
 let library: Library | undefined;
 
 /**
- * Loads koffi into this thread, which takes a few milliseconds the first time. A release binary may
- * have to extract the addon to a file, and uses `fallbackDir` if the default locations do not work.
+ * Loads koffi into this thread. See `loadAddon` for `fallbackDir`.
  * @throws Error that says why it failed, and what to do
  */
 export function loadLibc(fallbackDir?: string): void {
@@ -71,28 +57,17 @@ export function canLoadLibc(): boolean {
 }
 
 function loadLibrary(fallbackDir: string | undefined): Library {
-  const threads = process.getBuiltinModule("node:worker_threads");
-  let source = (threads.getEnvironmentData(SOURCE_KEY) ?? { fallbackDir }) as KoffiSource;
-  const addon = embeddedFile("koffi.node");
   try {
-    let koffi: Koffi;
-    if (addon === undefined) {
-      const require = createRequire(import.meta.url);
-      const modulePath = source.modulePath ?? require.resolve("koffi");
-      koffi = (require(modulePath) as { default: Koffi }).default;
-      source = { modulePath };
-    } else koffi = loadAddon("koffi.node", addon, source.fallbackDir) as Koffi;
-    const handle = koffi.load(null);
-    threads.setEnvironmentData(SOURCE_KEY, source);
-    return { koffi, handle };
+    const addon = loadAddon("koffi", fallbackDir);
+    const koffi = isSingleExecutable() ? (addon as Koffi) : (addon as { default: Koffi }).default;
+    return { koffi, handle: koffi.load(null) };
   } catch (cause) {
     // Node.js appends the stack of requiring modules.
     const [reason] = (cause as Error).message.split("\n");
-    const advice =
-      addon === undefined
-        ? "reinstall Quorate without --omit=optional, which leaves out koffi's prebuilt binary"
-        : "install lib/quorate from the release archive, or set TMPDIR to a directory that is " +
-          "writable and not mounted noexec";
+    const advice = !isSingleExecutable()
+      ? "reinstall Quorate without --omit=optional, which leaves out koffi's prebuilt binary"
+      : "install lib/quorate from the release archive, or set TMPDIR to a directory that is " +
+        "writable and not mounted noexec";
     throw new Error(`cannot load the native addon koffi: ${reason}; ${advice}`, { cause });
   }
 }

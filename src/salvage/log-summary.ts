@@ -4,7 +4,7 @@
 // record's key and value occur in exactly one entry, the two match, which gives that entry's
 // revision. An entry creates at most one revision, so the matches bound those of all other entries.
 
-import { crc32 } from "node:zlib";
+import { crc32 } from "../base/crc32.ts";
 import type { Steps } from "../base/job.ts";
 import type { OfflineDeps } from "../server/offline.ts";
 import { unlessDamaged } from "../server/repair/inspect/damaged-reads.ts";
@@ -255,9 +255,5 @@ export class LogSummary {
 /** Returns 52 bits, and never 0. */
 function fingerprintOf(key: Uint8Array, value: Uint8Array): number {
   const keyCrc = crc32(key);
-  return (
-    1 +
-    ((keyCrc + value.length) & 0xfffff) * 2 ** 32 +
-    (value.length > 0 ? crc32(value, keyCrc) : keyCrc)
-  );
+  return 1 + ((keyCrc + value.length) & 0xfffff) * 2 ** 32 + crc32(value, 0, value.length, keyCrc);
 }

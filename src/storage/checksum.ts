@@ -17,8 +17,8 @@
 // are equal: a commit by etcd advances only the transaction ID, and a defragmentation by etcd
 // resets the sequence number. Both numbers are in the checksummed meta page.
 
-import { crc32 } from "node:zlib";
 import { CorruptionError } from "../base/corruption-error.ts";
+import { crc32 } from "../base/crc32.ts";
 import { latin1 } from "../base/latin1.ts";
 import type { View } from "./bolt/db.ts";
 import type { Meta } from "./bolt/meta.ts";
@@ -56,7 +56,7 @@ export function recordChecksum(
     Math.imul(sub, 0xc2b2ae35) +
     Math.imul(sub / 2 ** 32, 0x27d4eb2f) +
     (tombstone ? 1 : 0);
-  return crcOf(bytes, start, end, seed);
+  return crc32(bytes, start, end, seed | 0) | 0;
 }
 
 /**
@@ -96,15 +96,10 @@ export function addEntry(
     sums.records = (sums.records + sign * checksum) | 0;
   } else if (bucket !== Bucket.meta || latin1(bytes, keyStart, start) !== CHECKSUMS_KEY) {
     // The entry that stores the sums is excluded. The bucket name and the key size seed the CRC.
-    const checksum = crcOf(bytes, keyStart, end, crc32(bucket, keySize));
+    const name = Buffer.from(bucket);
+    const checksum = crc32(bytes, keyStart, end, crc32(name, 0, name.length, keySize));
     sums.metadata = (sums.metadata + sign * checksum) | 0;
   }
-}
-
-function crcOf(bytes: Uint8Array, start: number, end: number, seed: number): number {
-  // Some Node.js versions ignore the seed for empty input.
-  if (start === end) return seed | 0;
-  return crc32(new Uint8Array(bytes.buffer, bytes.byteOffset + start, end - start), seed >>> 0) | 0;
 }
 
 /** Computes the `metadata` sum by reading every bucket except `key`. @throws CorruptionError */

@@ -7,8 +7,8 @@
 // rebuilt from the database, so a corrupted file is simply ignored.
 
 import { dirname } from "node:path/posix";
-import { crc32 } from "node:zlib";
 import { allocUninitialized } from "../base/alloc.ts";
+import { crc32 } from "../base/crc32.ts";
 import type { Disk, File } from "../io/io.ts";
 import { preferHugePages } from "../io/libc.ts";
 import { finish, type Task } from "../io/task.ts";
@@ -47,7 +47,7 @@ export class PartsWriter {
   }
 
   #encodeAndAdvance(part: Uint8Array): Uint8Array {
-    this.#crc = crc32(part, this.#crc);
+    this.#crc = crc32(part, 0, part.length, this.#crc);
     const bytes = new Uint8Array(HEADER_BYTES + part.length);
     const view = new DataView(bytes.buffer);
     view.setUint32(0, part.length, true);
@@ -98,7 +98,7 @@ export class PartsReader {
     if (length > this.#sizeBytes - start) return undefined;
     const part = this.#allocate(length);
     if (this.#file.read(part, start) < length) return undefined;
-    this.#crc = crc32(part, this.#crc);
+    this.#crc = crc32(part, 0, part.length, this.#crc);
     if (this.#crc !== view.getUint32(4, true)) return undefined;
     this.#position = start + length;
     return part;

@@ -5,7 +5,7 @@
 //   lib/                     the loader, the C and C++ libraries and their licenses
 //   lib/quorate/             the native addons
 //
-// The process's executable is then the loader. src/io/embedded-files.ts looks for the addons in
+// The process's executable is then the loader. src/io/addons.ts looks for the addons in
 // ../lib/quorate relative to that file's directory, which this layout satisfies.
 //
 // The launchers are separate files, so that copying etcd's binaries over them is a safe rollback.

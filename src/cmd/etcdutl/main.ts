@@ -3,6 +3,7 @@
 import { commandName } from "../../cli/command.ts";
 import { redactSecrets } from "../../cli/redact.ts";
 import { preventExitDeadlock } from "../../io/garbage-collector.ts";
+import { useHardwareCrcs } from "../../io/hardware-crc.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { NodeDisk } from "../../io/node-disk.ts";
 import { processConsole } from "../common/console.ts";
@@ -16,6 +17,7 @@ export function commandOf(words: readonly string[]): string {
 
 export async function main(): Promise<void> {
   preventExitDeadlock();
+  useHardwareCrcs();
   // No etcdutl command handles signals, so from here on SIGINT and SIGTERM kill the process.
   new Interrupts().markStarted();
   const deps = { console: processConsole(), disk: new NodeDisk(), clock: new NodeClock() };

@@ -1,6 +1,8 @@
 // The worker thread that runs bulk jobs (storage/bulk.ts), one batch per request.
 
+import { addonPath } from "../../io/addons.ts";
 import { FileReader } from "../../io/file-reader.ts";
+import { useHardwareCrcs } from "../../io/hardware-crc.ts";
 import { platformFunction } from "../../io/libc.ts";
 import { lowerThreadPriority, serveRequests } from "../../io/worker-thread.ts";
 import { keyValueHashJob } from "../../state/mvcc/hash.ts";
@@ -62,4 +64,5 @@ function runBatch({ sessionId, path, descriptor, batch }: BulkRequest): Batch | 
 }
 
 lowerThreadPriority();
+if (addonPath("crc32") !== undefined) useHardwareCrcs();
 serveRequests(runBatch);

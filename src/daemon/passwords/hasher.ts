@@ -6,9 +6,9 @@
 // fallback, for hosts that cannot load the addon and for hashes that may have to be aborted.
 
 import { randomBytes, timingSafeEqual } from "node:crypto";
-import { createRequire } from "node:module";
 import { encodeBase64 } from "bcryptjs";
-import { embeddedFile, loadAddon } from "../../io/embedded-files.ts";
+import { loadAddon } from "../../io/addons.ts";
+import { isSingleExecutable } from "../../io/embedded-files.ts";
 import { workerSource } from "../../io/worker-source.ts";
 import { WorkerThread } from "../../io/worker-thread.ts";
 import type { PasswordHasher } from "../../server/auth/passwords.ts";
@@ -33,16 +33,12 @@ type NativeBcrypt = (
   done: (error: Error | undefined, hash: string) => void,
 ) => void;
 
-/**
- * Returns undefined if the optional package is missing or the host cannot load it. A release binary
- * embeds the addon without its JavaScript wrapper, and may have to extract it to `fallbackDir`.
- */
+/** Returns undefined if the optional package is missing or the host cannot load it. */
 export function loadNativeBcrypt(fallbackDir?: string): NativeBcrypt | undefined {
   try {
-    const addon = embeddedFile("bcrypt.node");
-    return addon === undefined
-      ? (createRequire(import.meta.url)("bcrypt") as { hash: NativeBcrypt }).hash
-      : (loadAddon("bcrypt.node", addon, fallbackDir) as { encrypt: NativeBcrypt }).encrypt;
+    const addon = loadAddon("bcrypt", fallbackDir) as Record<"encrypt" | "hash", NativeBcrypt>;
+    // The package's wrapper calls it `hash`.
+    return isSingleExecutable() ? addon.encrypt : addon.hash;
   } catch {
     return undefined;
   }

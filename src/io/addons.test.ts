@@ -17,7 +17,8 @@ import {
 import { dirname, join } from "node:path";
 import { type TestContext, test } from "node:test";
 import { temporaryDirectory } from "../../test/support/temporary-directory.ts";
-import { embeddedFile, loadAddon } from "./embedded-files.ts";
+import { loadEmbedded } from "./addons.ts";
+import { embeddedFile } from "./embedded-files.ts";
 
 test("runtimes without node:sea have no embedded files", (t) => {
   t.mock.method(process, "getBuiltinModule", () => undefined);
@@ -43,7 +44,7 @@ function loadedCopy(t: TestContext, tamper: (path: string) => void): string {
   const { execPath } = process;
   process.execPath = join(root, "bin/etcd");
   try {
-    loadAddon("a.node", Buffer.from("genuine"));
+    loadEmbedded("a.node", Buffer.from("genuine"));
   } finally {
     process.execPath = execPath;
   }
@@ -90,6 +91,6 @@ test("if the other directories are noexec, an addon is loaded from the binary's"
     process.execPath = execPath;
   });
   process.execPath = join(binDir, "etcd");
-  assert.equal(loadAddon("a.node", Buffer.from("genuine")), "genuine");
+  assert.equal(loadEmbedded("a.node", Buffer.from("genuine")).exports, "genuine");
   assert.deepEqual(readdirSync(binDir), []);
 });
