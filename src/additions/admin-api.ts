@@ -6,7 +6,7 @@ import { policyOf } from "../wire/method-policy.ts";
 import type { Caller, Method } from "../wire/rpc.ts";
 import { adminMethods } from "./admin/admin.ts";
 import { backupMethod } from "./admin/backup.ts";
-import { changesMethod } from "./admin/changes.ts";
+import { historyMethods } from "./admin/changes.ts";
 import { diagnosticsMethods } from "./admin/diagnostics-methods.ts";
 import { logoutMethod } from "./admin/logout.ts";
 import { rangeChecksumMethod } from "./admin/range-checksum.ts";
@@ -30,7 +30,7 @@ export function adminApi(member: FullMember): [string, Method][] {
       canAuthenticate: () => !status.isJoining && !status.isQuarantined,
     }),
     rangeChecksumMethod({ ...context, backend, activity: usage.activity, tasks }),
-    changesMethod({ ...context, usage }),
+    ...historyMethods({ ...context, usage }),
     backupMethod({ ...context, backups, tasks }),
     ...diagnosticsMethods(context, diagnostics),
     ...throttleMethods({ ...context, admission, throttles }),

@@ -421,6 +421,13 @@ export const METHOD_DECLARATIONS: Readonly<Record<string, MethodDeclaration>> = 
     permission: "user",
     throttledAs: "read",
     routes: ["/v3/admin/changes"],
+    isServedByLearner: true,
+  },
+  [Paths.Admin.DeletedKeys]: {
+    permission: "user",
+    throttledAs: "read",
+    routes: ["/v3/admin/deleted-keys"],
+    isServedByLearner: true,
   },
   [Paths.Admin.RangeChecksum]: {
     permission: "user",

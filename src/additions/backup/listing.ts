@@ -2,11 +2,13 @@
 // Admin.BackupList. It reads the same catalog as a restore, and judges a file by the same rule as
 // the member that reports it (`stateOf`).
 
+import { numberText } from "../../base/english.ts";
 import { KeyedSet } from "../../base/keyed-map.ts";
 import type { Clock } from "../../io/io.ts";
 import { type Task, toPromise, waitFor } from "../../io/task.ts";
 import type { ListedBackup, RestorablePeriod } from "../../wire/generated/messages/quorate.ts";
 import {
+  type OnBadFile,
   type RecoverableRange,
   readCatalog,
   recoverableRanges,
@@ -39,7 +41,8 @@ export async function findRestorable(
     const { name, unixMs, revision, sizeBytes: verifiedSizeBytes = 0 } = file;
     const sizeBytes = sizes[at] ?? -1;
     const [state, recipients] = [stateOf(file, sizeBytes), recipientsText(file)];
-    return { name, unixMs, revision, sizeBytes, state, verifiedSizeBytes, recipients };
+    const clusterId = idOf(name);
+    return { name, unixMs, revision, sizeBytes, state, verifiedSizeBytes, recipients, clusterId };
   });
   const corrupted = new Set(files.filter((_, at) => backups[at]!.state === "corrupted"));
   const ranges = timelines.flatMap((timeline) => {
@@ -58,9 +61,15 @@ export async function findRestorable(
   return { backups, ranges };
 }
 
+/** Returns the cluster ID at the start of a backup's name. */
+function idOf(name: string): bigint {
+  return BigInt.asUintN(64, BigInt(`0x${name.slice(0, name.indexOf("-"))}`));
+}
+
 interface Listing {
   readonly backups: ListedBackup[];
   readonly periods: RestorablePeriod[];
+  readonly omissions: string[];
 }
 
 interface ListingDeps {
@@ -109,19 +118,28 @@ export class BackupListing {
   async #list(): Promise<Listing> {
     const { store, measureBackups } = this.#deps;
     const source = { list: (path: string) => toPromise(listNames(store, path)) };
-    const timelines = await readCatalog(source, undefined, { listedCount: MAX_LISTED_DIRECTORIES });
+    const omissions: string[] = [];
+    const onBadFile: OnBadFile = (path, { message }) =>
+      void omissions.push(`${path} is not listed: ${message}.`);
+    const timelines = await readCatalog(source, onBadFile, { listedCount: MAX_LISTED_DIRECTORIES });
     const { backups, ranges } = await findRestorable(timelines, (names) =>
       toPromise(waitFor((done) => measureBackups(names, done))),
     );
-    const periods = ranges.flatMap(({ periods, timeline: { id }, recipients }) =>
+    const periods = ranges.flatMap(({ periods, timeline: { id }, recipients, firstBackup }) =>
       periods.map(({ fromMs, toMs }) => ({
         timeline: id,
         fromUnixMs: fromMs,
         toUnixMs: toMs,
         recipients,
+        clusterId: idOf(firstBackup.name),
       })),
     );
+    if (Math.max(backups.length, periods.length) > MAX_LISTED_BACKUPS) {
+      const limit = numberText(MAX_LISTED_BACKUPS);
+      omissions.push(`Only the newest ${limit} entries are listed. "etcdutl backup list" has all.`);
+    }
     return {
+      omissions,
       backups: backups.slice(0, MAX_LISTED_BACKUPS),
       periods: periods.sort((a, b) => b.toUnixMs - a.toUnixMs).slice(0, MAX_LISTED_BACKUPS),
     };

@@ -119,6 +119,68 @@ export function* listChanges(store: Store, query: ChangesQuery): Steps<ChangeCou
     .flatMap((revision) => (revision > store.compactRevision ? rows.get(revision)! : []));
 }
 
+export interface Deletion {
+  readonly key: string;
+  readonly revision: number;
+}
+
+interface DeletionsQuery extends KeyRange {
+  /** Only the deletions that follow this one in the list count. */
+  readonly after: Deletion | undefined;
+  readonly limit: number;
+  /** The list ends with the key that reaches this total length. */
+  readonly maxKeyBytes: number;
+}
+
+/**
+ * Lists the keys whose newest change is a deletion, by descending revision and then by key. `count`
+ * includes the keys that the limits have cut off.
+ */
+export function* listDeletedKeys(
+  store: Store,
+  query: DeletionsQuery,
+): Steps<{ keys: Deletion[]; count: number }> {
+  const { index } = store;
+  const { history } = index;
+  const { after = { key: "", revision: Infinity } } = query;
+  const slots = new Uint32Array(MAX_SCANNED_KEYS_PER_STEP);
+  // Keys can be large, so the list holds their slots and their positions in the scan.
+  const newest = new TopList<{ slot: number; revision: number; position: number }>(
+    query.limit,
+    (a, b) => b.revision - a.revision || a.position - b.position,
+  );
+  function* scan(from: string, to: string | undefined, upTo: number): Steps {
+    while (to === undefined || from < to) {
+      const count = index.collect(from, to, slots, slots.length);
+      if (count === 0) return;
+      for (const slot of slots.subarray(0, count)) {
+        const revision = history.modRevision(slot);
+        if (history.isLive(slot) || revision > upTo || revision <= store.compactRevision) continue;
+        newest.add({ slot, revision, position: newest.count });
+      }
+      from = `${index.keyOf(slots[count - 1]!)}\0`;
+      yield STEP_US;
+    }
+  }
+  // Up to `after.key`, the deletions at `after.revision` have been listed already.
+  const { from, to } = query;
+  const next = `${after.key}\0`;
+  yield* scan(from, to !== undefined && to < next ? to : next, after.revision - 1);
+  yield* scan(from > next ? from : next, to, after.revision);
+
+  const keys: Deletion[] = [];
+  let { count } = newest;
+  let keyBytes = 0;
+  for (const { slot, revision } of newest.take()) {
+    // A compaction may have freed the slot during the scan.
+    if (revision <= store.compactRevision) count = keys.length;
+    if (keys.length === count || keyBytes >= query.maxKeyBytes) break;
+    keys.push({ key: index.keyOf(slot), revision });
+    keyBytes += keys.at(-1)!.key.length;
+  }
+  return { keys, count };
+}
+
 /** Reports whether a key in the range was created before `created`, which blocks a lock. */
 export function* hasOlderKey({ index }: Store, range: KeyRange, created: number): Steps<boolean> {
   const { history } = index;

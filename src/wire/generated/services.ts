@@ -13,6 +13,8 @@ import {
   BackupResponse_DESCRIPTOR,
   ChangesRequest_DESCRIPTOR,
   ChangesResponse_DESCRIPTOR,
+  DeletedKeysRequest_DESCRIPTOR,
+  DeletedKeysResponse_DESCRIPTOR,
   EventsRequest_DESCRIPTOR,
   EventsResponse_DESCRIPTOR,
   ForecastRequest_DESCRIPTOR,
@@ -217,6 +219,7 @@ export interface MethodTypes {
   "/quoratepb.Admin/Activity": { request: typeof ActivityRequest_DESCRIPTOR; response: typeof ActivityResponse_DESCRIPTOR };
   "/quoratepb.Admin/Leases": { request: typeof LeasesRequest_DESCRIPTOR; response: typeof LeasesResponse_DESCRIPTOR };
   "/quoratepb.Admin/Changes": { request: typeof ChangesRequest_DESCRIPTOR; response: typeof ChangesResponse_DESCRIPTOR };
+  "/quoratepb.Admin/DeletedKeys": { request: typeof DeletedKeysRequest_DESCRIPTOR; response: typeof DeletedKeysResponse_DESCRIPTOR };
   "/quoratepb.Admin/BackupList": { request: typeof BackupListRequest_DESCRIPTOR; response: typeof BackupListResponse_DESCRIPTOR };
   "/quoratepb.Admin/RevisionAt": { request: typeof RevisionAtRequest_DESCRIPTOR; response: typeof RevisionAtResponse_DESCRIPTOR };
   "/quoratepb.Admin/RangeChecksum": { request: typeof RangeChecksumRequest_DESCRIPTOR; response: typeof RangeChecksumResponse_DESCRIPTOR };
@@ -393,6 +396,15 @@ const ALL: readonly ServiceMethod[] = [
     effect: "read",
     request: ChangesRequest_DESCRIPTOR,
     response: ChangesResponse_DESCRIPTOR,
+  },
+  {
+    path: "/quoratepb.Admin/DeletedKeys",
+    service: "quoratepb.Admin",
+    name: "DeletedKeys",
+    kind: "unary",
+    effect: "read",
+    request: DeletedKeysRequest_DESCRIPTOR,
+    response: DeletedKeysResponse_DESCRIPTOR,
   },
   {
     path: "/quoratepb.Admin/BackupList",

@@ -69,13 +69,16 @@ export const LeaseInfo_DESCRIPTOR: MessageDescriptor<LeaseInfo, LeaseInfoInit> =
 export const LockContender_DESCRIPTOR: MessageDescriptor<LockContender, LockContenderInit> = /* @__PURE__ */ describeMessage("quoratepb.LockContender", "proto3", "name:1b position:2n since:3m lease:4m since_requested:5t", () => [TimeWindow_DESCRIPTOR, LeaseInfo_DESCRIPTOR]);
 export const ExpiredLease_DESCRIPTOR: MessageDescriptor<ExpiredLease, ExpiredLeaseInit> = /* @__PURE__ */ describeMessage("quoratepb.ExpiredLease", "proto3", "lease:1m revision:2i age_ms:3i confirmed:4t", () => [LeaseInfo_DESCRIPTOR]);
 export const LeasesResponse_DESCRIPTOR: MessageDescriptor<LeasesResponse, LeasesResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.LeasesResponse", "proto3", "header:1m now_unix_ms:2i contenders:3m* contender_count:4i leases:5m* lease_count:6i expired:7m* expired_count:8i recorded_ms:9i errors:10s*", () => [ResponseHeader_DESCRIPTOR, LockContender_DESCRIPTOR, LeaseInfo_DESCRIPTOR, ExpiredLease_DESCRIPTOR]);
-export const ChangesRequest_DESCRIPTOR: MessageDescriptor<ChangesRequest, ChangesRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.ChangesRequest", "proto3", "key:1b range_end:2b revision:3i limit:4n deletes_only:5t");
+export const ChangesRequest_DESCRIPTOR: MessageDescriptor<ChangesRequest, ChangesRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.ChangesRequest", "proto3", "key:1b range_end:2b revision:3i limit:4n deletes_only:5t serializable:6t");
 export const RevisionChanges_DESCRIPTOR: MessageDescriptor<RevisionChanges, RevisionChangesInit> = /* @__PURE__ */ describeMessage("quoratepb.RevisionChanges", "proto3", "revision:1i puts:2i deletes:3i first_key:4b time:5m", () => [TimeWindow_DESCRIPTOR]);
 export const ChangesResponse_DESCRIPTOR: MessageDescriptor<ChangesResponse, ChangesResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.ChangesResponse", "proto3", "header:1m changes:2m* more:3t compact_revision:4i", () => [ResponseHeader_DESCRIPTOR, RevisionChanges_DESCRIPTOR]);
+export const DeletedKeysRequest_DESCRIPTOR: MessageDescriptor<DeletedKeysRequest, DeletedKeysRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.DeletedKeysRequest", "proto3", "key:1b range_end:2b serializable:3t limit:4n after:5m", () => [DeletedKey_DESCRIPTOR]);
+export const DeletedKey_DESCRIPTOR: MessageDescriptor<DeletedKey, DeletedKeyInit> = /* @__PURE__ */ describeMessage("quoratepb.DeletedKey", "proto3", "key:1b revision:2i time:3m", () => [TimeWindow_DESCRIPTOR]);
+export const DeletedKeysResponse_DESCRIPTOR: MessageDescriptor<DeletedKeysResponse, DeletedKeysResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.DeletedKeysResponse", "proto3", "header:1m keys:2m* count:3i compact_revision:4i", () => [ResponseHeader_DESCRIPTOR, DeletedKey_DESCRIPTOR]);
 export const BackupListRequest_DESCRIPTOR: MessageDescriptor<BackupListRequest, BackupListRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.BackupListRequest", "proto3", "member_id:1U");
-export const ListedBackup_DESCRIPTOR: MessageDescriptor<ListedBackup, ListedBackupInit> = /* @__PURE__ */ describeMessage("quoratepb.ListedBackup", "proto3", "name:1s unix_ms:2i revision:3i size_bytes:4i state:5s verified_size_bytes:6i recipients:7s");
-export const RestorablePeriod_DESCRIPTOR: MessageDescriptor<RestorablePeriod, RestorablePeriodInit> = /* @__PURE__ */ describeMessage("quoratepb.RestorablePeriod", "proto3", "timeline:1s from_unix_ms:2i to_unix_ms:3i recipients:4s");
-export const BackupListResponse_DESCRIPTOR: MessageDescriptor<BackupListResponse, BackupListResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.BackupListResponse", "proto3", "header:1m location:2s backups:3m* periods:4m*", () => [ResponseHeader_DESCRIPTOR, ListedBackup_DESCRIPTOR, RestorablePeriod_DESCRIPTOR]);
+export const ListedBackup_DESCRIPTOR: MessageDescriptor<ListedBackup, ListedBackupInit> = /* @__PURE__ */ describeMessage("quoratepb.ListedBackup", "proto3", "name:1s unix_ms:2i revision:3i size_bytes:4i state:5s verified_size_bytes:6i recipients:7s cluster_id:8U");
+export const RestorablePeriod_DESCRIPTOR: MessageDescriptor<RestorablePeriod, RestorablePeriodInit> = /* @__PURE__ */ describeMessage("quoratepb.RestorablePeriod", "proto3", "timeline:1s from_unix_ms:2i to_unix_ms:3i recipients:4s cluster_id:5U");
+export const BackupListResponse_DESCRIPTOR: MessageDescriptor<BackupListResponse, BackupListResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.BackupListResponse", "proto3", "header:1m location:2s backups:3m* periods:4m* omissions:5s*", () => [ResponseHeader_DESCRIPTOR, ListedBackup_DESCRIPTOR, RestorablePeriod_DESCRIPTOR]);
 export const LogoutRequest_DESCRIPTOR: MessageDescriptor<LogoutRequest, LogoutRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.LogoutRequest", "proto3");
 export const LogoutResponse_DESCRIPTOR: MessageDescriptor<LogoutResponse, LogoutResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.LogoutResponse", "proto3", "header:1m revoked:2t", () => [ResponseHeader_DESCRIPTOR]);
 export const ClientSelector_DESCRIPTOR: MessageDescriptor<ClientSelector, ClientSelectorInit> = /* @__PURE__ */ describeMessage("quoratepb.ClientSelector", "proto3", "user:1s certificate_name:2s address:3s agent:4s");
@@ -2696,6 +2699,7 @@ export interface ChangesRequest {
   revision: number;
   limit: number;
   deletesOnly: boolean;
+  serializable: boolean;
 }
 
 export interface ChangesRequestInit {
@@ -2704,6 +2708,7 @@ export interface ChangesRequestInit {
   readonly revision?: number | undefined;
   readonly limit?: number | undefined;
   readonly deletesOnly?: boolean | undefined;
+  readonly serializable?: boolean | undefined;
 }
 
 export function newChangesRequest(): ChangesRequest {
@@ -2808,6 +2813,120 @@ export function encodeChangesResponse(m: ChangesResponseInit): Uint8Array {
   return encodeMessage(ChangesResponse_DESCRIPTOR, m);
 }
 
+export interface DeletedKeysRequest {
+  key: Uint8Array;
+  rangeEnd: Uint8Array;
+  serializable: boolean;
+  limit: number;
+  after: DeletedKey | undefined;
+}
+
+export interface DeletedKeysRequestInit {
+  readonly key?: Uint8Array | undefined;
+  readonly rangeEnd?: Uint8Array | undefined;
+  readonly serializable?: boolean | undefined;
+  readonly limit?: number | undefined;
+  readonly after?: DeletedKeyInit | Uint8Array | undefined;
+}
+
+export function newDeletedKeysRequest(): DeletedKeysRequest {
+  return newMessage(DeletedKeysRequest_DESCRIPTOR);
+}
+
+export function decodeDeletedKeysRequest(bytes: Uint8Array, start = 0, end: number = bytes.length): DeletedKeysRequest {
+  return readDeletedKeysRequest(new Reader(bytes, start, end), newDeletedKeysRequest());
+}
+
+export function readDeletedKeysRequest(r: Reader, m: DeletedKeysRequest): DeletedKeysRequest {
+  return readMessage(r, DeletedKeysRequest_DESCRIPTOR, m);
+}
+
+export function sizeDeletedKeysRequest(m: DeletedKeysRequestInit): number {
+  return sizeMessage(DeletedKeysRequest_DESCRIPTOR, m);
+}
+
+export function writeDeletedKeysRequest(m: DeletedKeysRequestInit, target: Uint8Array, at: number): number {
+  return writeMessage(DeletedKeysRequest_DESCRIPTOR, m, target, at);
+}
+
+export function encodeDeletedKeysRequest(m: DeletedKeysRequestInit): Uint8Array {
+  return encodeMessage(DeletedKeysRequest_DESCRIPTOR, m);
+}
+
+export interface DeletedKey {
+  key: Uint8Array;
+  revision: number;
+  time: TimeWindow | undefined;
+}
+
+export interface DeletedKeyInit {
+  readonly key?: Uint8Array | undefined;
+  readonly revision?: number | undefined;
+  readonly time?: TimeWindowInit | Uint8Array | undefined;
+}
+
+export function newDeletedKey(): DeletedKey {
+  return newMessage(DeletedKey_DESCRIPTOR);
+}
+
+export function decodeDeletedKey(bytes: Uint8Array, start = 0, end: number = bytes.length): DeletedKey {
+  return readDeletedKey(new Reader(bytes, start, end), newDeletedKey());
+}
+
+export function readDeletedKey(r: Reader, m: DeletedKey): DeletedKey {
+  return readMessage(r, DeletedKey_DESCRIPTOR, m);
+}
+
+export function sizeDeletedKey(m: DeletedKeyInit): number {
+  return sizeMessage(DeletedKey_DESCRIPTOR, m);
+}
+
+export function writeDeletedKey(m: DeletedKeyInit, target: Uint8Array, at: number): number {
+  return writeMessage(DeletedKey_DESCRIPTOR, m, target, at);
+}
+
+export function encodeDeletedKey(m: DeletedKeyInit): Uint8Array {
+  return encodeMessage(DeletedKey_DESCRIPTOR, m);
+}
+
+export interface DeletedKeysResponse {
+  header: ResponseHeader | undefined;
+  keys: DeletedKey[];
+  count: number;
+  compactRevision: number;
+}
+
+export interface DeletedKeysResponseInit {
+  readonly header?: ResponseHeaderInit | Uint8Array | undefined;
+  readonly keys?: readonly (DeletedKeyInit | Uint8Array)[] | undefined;
+  readonly count?: number | undefined;
+  readonly compactRevision?: number | undefined;
+}
+
+export function newDeletedKeysResponse(): DeletedKeysResponse {
+  return newMessage(DeletedKeysResponse_DESCRIPTOR);
+}
+
+export function decodeDeletedKeysResponse(bytes: Uint8Array, start = 0, end: number = bytes.length): DeletedKeysResponse {
+  return readDeletedKeysResponse(new Reader(bytes, start, end), newDeletedKeysResponse());
+}
+
+export function readDeletedKeysResponse(r: Reader, m: DeletedKeysResponse): DeletedKeysResponse {
+  return readMessage(r, DeletedKeysResponse_DESCRIPTOR, m);
+}
+
+export function sizeDeletedKeysResponse(m: DeletedKeysResponseInit): number {
+  return sizeMessage(DeletedKeysResponse_DESCRIPTOR, m);
+}
+
+export function writeDeletedKeysResponse(m: DeletedKeysResponseInit, target: Uint8Array, at: number): number {
+  return writeMessage(DeletedKeysResponse_DESCRIPTOR, m, target, at);
+}
+
+export function encodeDeletedKeysResponse(m: DeletedKeysResponseInit): Uint8Array {
+  return encodeMessage(DeletedKeysResponse_DESCRIPTOR, m);
+}
+
 export interface BackupListRequest {
   memberId: bigint;
 }
@@ -2848,6 +2967,7 @@ export interface ListedBackup {
   state: string;
   verifiedSizeBytes: number;
   recipients: string;
+  clusterId: bigint;
 }
 
 export interface ListedBackupInit {
@@ -2858,6 +2978,7 @@ export interface ListedBackupInit {
   readonly state?: string | undefined;
   readonly verifiedSizeBytes?: number | undefined;
   readonly recipients?: string | undefined;
+  readonly clusterId?: bigint | undefined;
 }
 
 export function newListedBackup(): ListedBackup {
@@ -2889,6 +3010,7 @@ export interface RestorablePeriod {
   fromUnixMs: number;
   toUnixMs: number;
   recipients: string;
+  clusterId: bigint;
 }
 
 export interface RestorablePeriodInit {
@@ -2896,6 +3018,7 @@ export interface RestorablePeriodInit {
   readonly fromUnixMs?: number | undefined;
   readonly toUnixMs?: number | undefined;
   readonly recipients?: string | undefined;
+  readonly clusterId?: bigint | undefined;
 }
 
 export function newRestorablePeriod(): RestorablePeriod {
@@ -2927,6 +3050,7 @@ export interface BackupListResponse {
   location: string;
   backups: ListedBackup[];
   periods: RestorablePeriod[];
+  omissions: string[];
 }
 
 export interface BackupListResponseInit {
@@ -2934,6 +3058,7 @@ export interface BackupListResponseInit {
   readonly location?: string | undefined;
   readonly backups?: readonly (ListedBackupInit | Uint8Array)[] | undefined;
   readonly periods?: readonly (RestorablePeriodInit | Uint8Array)[] | undefined;
+  readonly omissions?: readonly string[] | undefined;
 }
 
 export function newBackupListResponse(): BackupListResponse {

@@ -12,6 +12,7 @@ export const AdminPaths = {
   Activity: "/quoratepb.Admin/Activity",
   Leases: "/quoratepb.Admin/Leases",
   Changes: "/quoratepb.Admin/Changes",
+  DeletedKeys: "/quoratepb.Admin/DeletedKeys",
   BackupList: "/quoratepb.Admin/BackupList",
   RevisionAt: "/quoratepb.Admin/RevisionAt",
   RangeChecksum: "/quoratepb.Admin/RangeChecksum",
