@@ -32,7 +32,7 @@ interface PostgresOptions {
   readonly host?: { readonly address: string; readonly nsenter: readonly string[] };
 }
 
-export const NEWEST_PATRONI = "4.1.6";
+export const NEWEST_PATRONI = "5.0.0";
 const FIRST_PORT = 15400;
 const PORTS_PER_SCOPE = 10;
 const LOG_TAIL_CHARACTERS = 3000;
