@@ -63,6 +63,14 @@ export function bytesOf(text: string): Uint8Array {
   return Uint8Array.from(parts.flatMap((part) => [...part]));
 }
 
+/**
+ * Reports whether `text` comes from invalid UTF-8, which Node.js decodes as U+FFFD and `byteText`
+ * as lone surrogates. As a path, such text would not reach the file that its bytes name.
+ */
+export function hasInvalidBytes(text: string): boolean {
+  return text.includes("\ufffd") || ESCAPED_BYTE.test(text);
+}
+
 /** Returns the length of the valid UTF-8 sequence at `at`, or 0. */
 export function utf8SequenceLength(bytes: Uint8Array, at: number): number {
   const first = bytes[at]!;

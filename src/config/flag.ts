@@ -13,6 +13,7 @@ import {
   parseUint64,
   quote,
 } from "../cli/go-text.ts";
+import { parseTypedDuration } from "../cli/typed-duration.ts";
 import { formatGates, type GateSettings, parseGates } from "./feature-gates.ts";
 import { parseUniqueUrls, urlTexts } from "./urls.ts";
 
@@ -165,6 +166,8 @@ export const duration: FlagType<number> = flagType(
   withShortErrors(parseDuration),
   formatDuration,
 );
+/** A duration for a flag that etcd does not have. It may also be given as "1d" or "10 minutes". */
+export const interval: FlagType<number> = { ...duration, parse: parseTypedDuration };
 // As in Go, base 0 means that a prefix such as "0x" selects the base.
 export const int: FlagType<number> = flagType(
   "int",

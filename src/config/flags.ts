@@ -16,6 +16,7 @@
 // an object literal has no place for one.
 
 import { assert } from "../base/assert.ts";
+import { hasInvalidBytes } from "../base/byte-text.ts";
 import type { EtcdUrl } from "../base/urls.ts";
 import { ParseError, parseUint64, quote } from "../cli/go-text.ts";
 import type { PeerTlsOptions } from "../net/peer/peer-tls.ts";
@@ -29,6 +30,7 @@ import {
   gates,
   int,
   int64,
+  interval,
   list,
   type MemberFlag,
   oneOf,
@@ -1104,7 +1106,7 @@ class BackupFlags {
     ),
   );
   readonly intervalMs: ServerFlag<number> = quorateOnly(
-    flag("backup-interval", duration, DAY_NS, "Interval between automatic backups. At least 1s."),
+    flag("backup-interval", interval, DAY_NS, "Interval between automatic backups. At least 1s."),
   );
   readonly keepCount: ServerFlag<number> = quorateOnly(
     flag("backup-keep", uint, 7, "Number of automatic backups to keep; 0 keeps all."),
@@ -1142,17 +1144,17 @@ class MaintenanceSection {
   readonly scrubIntervalMs: MemberFlag<number> = quorateOnly(
     flag(
       "scrub-interval",
-      duration,
+      interval,
       HOUR_NS,
-      "Interval between background scans for database corruption; 0 disables them.",
+      "Interval between background scans for database corruption. At least 1s; 0 disables them.",
     ),
   );
   readonly consistencyCheckMs: MemberFlag<number> = quorateOnly(
     flag(
       "consistency-check-interval",
-      duration,
+      interval,
       10 * SECOND_NS,
-      "Interval between comparisons of this member's data with its peers'; 0 disables them.",
+      "Interval between comparisons of this member's data with its peers'. At least 1s; 0 disables them.",
     ),
   );
   readonly autoRepair: MemberFlag<boolean> = quorateOnly(
@@ -1257,10 +1259,16 @@ type Options<Rows> = {
 export class FlagValues {
   /** The text of the flags that only older releases of etcd have, by name. */
   readonly removed: Map<string, string> = new Map();
+  /**
+   * The keys of the configuration file whose values have a YAML type that etcd rejects for them.
+   */
+  readonly looselyTypedKeys: string[] = [];
   readonly #values = new Map<string, unknown>();
 
   /** @throws ParseError */
   parse(definition: ServerFlag, value: string): void {
+    // A path would name another file, and a name or token would give the cluster another ID.
+    if (hasInvalidBytes(value)) throw new ParseError("not valid UTF-8");
     this.#values.set(definition.name, definition.kind.parse(value, this.get(definition.name)));
   }
 

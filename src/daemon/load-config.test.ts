@@ -635,18 +635,21 @@ const invalidFiles: readonly (readonly [string, string])[] = [
     `${decode} number -1 into Go struct field configYAML.Config.max-wals of type uint`,
   ],
   [
-    "backend-batch-interval: 10ms",
+    "backend-batch-interval: soon",
     `${decode} string into Go struct field configYAML.Config.backend-batch-interval of type time.Duration`,
   ],
   [
-    'pre-vote: "true"',
+    "pre-vote: maybe",
     `${decode} string into Go struct field configYAML.Config.pre-vote of type bool`,
   ],
-  ["name: 5", `${decode} number into Go struct field configYAML.Config.name of type string`],
-  ["name: y", `${decode} bool into Go struct field configYAML.Config.name of type string`],
+  ["name: [a]", `${decode} array into Go struct field configYAML.Config.name of type string`],
   [
-    "log-outputs: stdout",
-    `${decode} string into Go struct field configYAML.Config.log-outputs of type []string`,
+    "log-outputs: [[stdout]]",
+    `${decode} array into Go struct field configYAML.Config.log-outputs of type string`,
+  ],
+  [
+    "scrub-interval: daily",
+    "line 8: invalid value for scrub-interval: expected a duration such as 30s, 10m, 2h or 1d",
   ],
   [
     "feature-gates: {Foo: true}",
@@ -669,6 +672,51 @@ for (const [line, message] of invalidFiles) {
     assert.equal(reason(result), message);
   });
 }
+
+test("a value of a type that etcd rejects is read as written, and noted for a rollback", async () => {
+  const { loaded } = await loadFile(
+    "initial-cluster-token: 007",
+    "auto-maintenance: off",
+    "scrub-interval: 1d",
+    "grpc-keepalive-timeout: 10s",
+    "cors: [http://a:1, http://b:1]",
+    "peer-transport-security: { allowed-cn: [1.10, n] }",
+  );
+  const { config, looselyTypedKeys } = loaded!;
+  assert.deepEqual(
+    [config.initialClusterToken, config.autoMaintenance, config.cors, config.peerTls.allowedCns],
+    ["007", "off", ["http://a:1", "http://b:1"], ["1.10", "n"]],
+  );
+  assert.deepEqual([config.scrubIntervalMs, config.grpcKeepaliveTimeoutMs], [86_400_000, 10_000]);
+  assert.deepEqual(looselyTypedKeys, [
+    "cors",
+    "grpc-keepalive-timeout",
+    "initial-cluster-token",
+    "peer-transport-security.allowed-cn",
+  ]);
+});
+
+test("seconds in a file are rejected for our intervals, and get a warning for etcd's", async () => {
+  const ours = FLAGS.filter(({ kind, since }) => kind.goType === "time.Duration" && !since.length);
+  assert.ok(ours.length >= 3);
+  for (const { name } of ours) {
+    const expected = RegExp(`^--${name} must be at least 1s \\(set to 86.4µs\\); .* nanoseconds`);
+    assert.match(String(reason(await loadFile(`${name}: 86400`))), expected);
+    assert.match(String(reason(await load(validArgs(`--${name}=-1h`)))), /at least 1s .*\)$/);
+    assert.ok((await loadFile(`${name}: 1000000000`)).loaded);
+  }
+  const { loaded, lines } = await loadFile("corrupt-check-time: 600", "scrub-interval: 0");
+  assert.equal(loaded?.config.scrubIntervalMs, 0);
+  assert.match(JSON.stringify(lines), /corrupt-check-time is only 600ns/);
+});
+
+test("a value that is not UTF-8 is rejected, because it would name another file", async () => {
+  const byFlag = await load(["--data-dir=/caf\ufffd"]);
+  assert.match(byFlag.stderr, /^invalid value .* for flag -data-dir: not valid UTF-8\n/);
+  const byVariable = await load([], { ETCD_WAL_DIR: "/caf\ufffd" });
+  assert.match(String(reason(byVariable)), /for ETCD_WAL_DIR: not valid UTF-8$/);
+  assert.doesNotMatch((await load(["--discovery-password=secr\ufffdt"])).stderr, /secr/);
+});
 
 test("a missing file, invalid YAML or an invalid URL is rejected", async () => {
   const urls = await loadFile("listen-client-http-urls: foo");

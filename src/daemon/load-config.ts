@@ -52,6 +52,8 @@ export interface LoadedConfig {
   readonly settingNames: readonly string[];
   /** Those of them that are on the command line. */
   readonly commandLineNames: readonly string[];
+  /** As in `FlagValues`. */
+  readonly looselyTypedKeys: readonly string[];
   readonly log: ProcessLogger;
   /** The auth token provider selected by --auth-token. */
   readonly tokens: AuthOptions["tokens"];
@@ -147,6 +149,7 @@ export async function loadConfig(deps: ConfigDeps): Promise<LoadedConfig> {
     config,
     settingNames,
     commandLineNames,
+    looselyTypedKeys: values.looselyTypedKeys,
     log,
     ...secrets,
     memberInitialized,

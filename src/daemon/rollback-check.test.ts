@@ -16,6 +16,7 @@ function findingsOf(version: string, settings: Settings, data: Partial<StoredDat
     config: buildConfig(values, "flags"),
     settingNames: values.names(),
     commandLineNames: [],
+    looselyTypedKeys: [],
   };
   checkRollback(version, loaded, { clusterVersion: "3.5.0", sizeBytes: 1e6, ...data }, findings);
   return { errors: [...findings.errors].join("\n"), warnings: [...findings.warnings].join("\n") };
@@ -49,6 +50,14 @@ test("a rollback is refused if that release would not start or accept writes", (
     const { errors } = findingsOf(version, settings, data);
     assert.match(errors, expected, JSON.stringify([version, settings, data, errors]));
   }
+});
+
+test("a rollback is refused if etcd would reject the type of a value in the file", () => {
+  const findings = { errors: new Set<string>(), warnings: new Set<string>() };
+  const config = buildConfig(new FlagValues(), "file");
+  const loaded = { config, settingNames: [], commandLineNames: [], looselyTypedKeys: ["cors"] };
+  checkRollback("3.7.5", loaded, { clusterVersion: "3.7.0", sizeBytes: 1 }, findings);
+  assert.match([...findings.errors].join(), /^etcd rejects the type of cors /);
 });
 
 test("a rollback without a retention warns that the database will fill up", () => {

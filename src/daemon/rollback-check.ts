@@ -41,7 +41,8 @@ export function checkRollback(
     config,
     settingNames,
     commandLineNames,
-  }: Pick<LoadedConfig, "config" | "settingNames" | "commandLineNames">,
+    looselyTypedKeys,
+  }: Pick<LoadedConfig, "config" | "settingNames" | "commandLineNames" | "looselyTypedKeys">,
   data: StoredData,
   findings: Findings,
 ): string {
@@ -55,6 +56,7 @@ export function checkRollback(
   );
   const errors = [
     ...missingFlagErrors(version, names),
+    ...looselyTypedKeys.map(looseTypeError),
     ...nameListErrors(version, config),
     ...quotaErrors(config, data),
     ...dataVersionErrors(version, data),
@@ -92,6 +94,13 @@ function missingFlagErrors(version: string, names: readonly string[]): string[] 
   return names
     .filter((name) => !etcdHasFlag(version, name))
     .map((name) => `etcd ${version} does not have --${name} (${environmentName(name)}). Remove it`);
+}
+
+function looseTypeError(key: string): string {
+  return (
+    `etcd rejects the type of ${key} in the configuration file. Write a duration in nanoseconds, ` +
+    "a list in brackets, text and URLs in quotes, and numbers and booleans without them"
+  );
 }
 
 function nameListErrors(version: string, { tls, peerTls }: EtcdConfig): string[] {

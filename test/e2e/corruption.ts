@@ -26,7 +26,7 @@ import { SEED } from "../support/seed.ts";
 import { atIntervals, until } from "../support/until.ts";
 
 const [faultCount = 200, seed = SEED] = process.argv.slice(3).map(Number);
-const FLAGS = ["--heartbeat-interval=50", "--election-timeout=1000", "--scrub-interval=100ms"];
+const FLAGS = ["--heartbeat-interval=50", "--election-timeout=1000", "--scrub-interval=1s"];
 const KEYS = 1000;
 const TIMEOUT_MS = 60_000;
 const SCRUBBED = "database scrub found no corruption";

@@ -13,6 +13,7 @@ import { commandTree as etcdctl } from "../../src/cmd/etcdctl/root.ts";
 import { commandTree as etcdutl } from "../../src/cmd/etcdutl/root.ts";
 import { FLAG_SECTIONS, FLAGS } from "../../src/config/flags.ts";
 import { etcdHasFlag } from "../../src/config/releases.ts";
+import { fileKeyOf } from "../../src/daemon/config/config-file.ts";
 import { gatewayRoutes } from "../../src/net/gateway/gateway.ts";
 import { proxyCommands } from "../../src/proxy/commands.ts";
 import { OUTCOMES } from "../../src/server/bootstrap/verdict.ts";
@@ -168,7 +169,7 @@ function flagsPage(): string[] {
   return [
     "# Server flags",
     `Every flag of \`etcd\` can also be set with an environment variable: \`ETCD_MAX_WALS\` for
-\`--max-wals\`. With \`--config-file\`, all other flags and variables are ignored. \`etcd gateway\` and
+\`--max-wals\`. With a [configuration file](#configuration-file), all other flags and variables are ignored. \`etcd gateway\` and
 \`etcd grpc-proxy\` have [their own flags](proxies.md).`,
     ...FLAG_SECTIONS.flatMap(([title, flags]) => [
       `## ${title}`,
@@ -181,6 +182,27 @@ function flagsPage(): string[] {
         ]),
       ),
     ]),
+    "## Configuration file",
+    `\`--config-file\` reads a YAML or JSON file whose keys are the names of the flags. A file that etcd reads gives the same settings.`,
+    `\`\`\`yaml
+name: m1
+data-dir: /var/lib/etcd
+scrub-interval: 24h
+host-whitelist: "*"
+client-transport-security:
+  cert-file: /etc/etcd/m1.crt
+  key-file: /etc/etcd/m1.key
+\`\`\``,
+    `Write a value as on the command line, and put it in quotes if it begins with a character that YAML reserves, such as \`*\`. As in etcd, a duration without a unit counts as **nanoseconds**.
+etcd itself accepts only one type for each key, so it rejects a duration with a unit, for example. \`etcd validate --rollback\` lists such values.`,
+    "As in etcd, the following flags have other keys. A dot stands for nesting.",
+    table(
+      ["Flag", "Key"],
+      FLAGS.filter(({ name }) => fileKeyOf(name) !== name).map(({ name }) => [
+        code(`--${name}`),
+        code(fileKeyOf(name) ?? "") || "None",
+      ]),
+    ),
   ];
 }
 

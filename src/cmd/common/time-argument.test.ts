@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { parseTimeArgument, parseTypedDuration } from "./time-argument.ts";
+import { parseTypedDuration } from "../../cli/typed-duration.ts";
+import { parseTimeArgument } from "./time-argument.ts";
 
 const NOW_MS = Date.parse("2027-01-05T23:30:00Z");
 

@@ -4,7 +4,8 @@
 // has in mind, so a command prints `PastTime.explanation` before it acts.
 
 import { shortDurationText } from "../../base/duration-text.ts";
-import { ParseError, parseDuration, quote } from "../../cli/go-text.ts";
+import { ParseError, quote } from "../../cli/go-text.ts";
+import { parseTypedDuration } from "../../cli/typed-duration.ts";
 import { isoTime, unixMsOfIso } from "../../io/system-clock.ts";
 import { badArguments } from "./exit.ts";
 
@@ -31,22 +32,6 @@ export interface PastTime {
   readonly isDuration: boolean;
   /** A sentence that says how the text was understood. */
   readonly explanation: string;
-}
-
-/**
- * Returns nanoseconds. Extends Go's syntax with days of 24 hours and with spaces between the parts,
- * so that it reads what `shortDurationText` prints.
- * @throws ParseError
- */
-export function parseTypedDuration(text: string): number {
-  const inHours = text
-    .replace(/(?<=[a-z]) +(?=\d)/g, "")
-    .replace(/(\d+\.?\d*|\.\d+)d/g, (_, days) => `${24 * Number(days)}h`);
-  try {
-    return parseDuration(inHours);
-  } catch {
-    throw new ParseError("expected a duration such as 30s, 10m, 2h or 1d");
-  }
 }
 
 /** Parses a timestamp, a time of today, or a duration before `nowMs`. @throws Exit */

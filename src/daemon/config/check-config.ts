@@ -9,7 +9,8 @@ import type { Logger } from "../../base/log.ts";
 import type { EtcdUrl } from "../../base/urls.ts";
 import { ParseError, quote } from "../../cli/go-text.ts";
 import { gateEnabled } from "../../config/feature-gates.ts";
-import type { EtcdConfig, FlagValues, TlsConfig } from "../../config/flags.ts";
+import { duration, interval } from "../../config/flag.ts";
+import { type EtcdConfig, FLAGS, type FlagValues, type TlsConfig } from "../../config/flags.ts";
 import { isSecure, isSocketFile, urlTexts } from "../../config/urls.ts";
 import { checkTlsFiles } from "../../net/tls/check-files.ts";
 import { openSslCiphers } from "../../net/tls/context.ts";
@@ -21,6 +22,12 @@ import { parseRotationSettings } from "./rotation.ts";
 const MILLION = 1e6;
 /** Upper limit of the election timeout. A longer election would look like an outage. */
 const MAX_ELECTION_MS = 50_000;
+/** At shorter intervals, a scan would never pause, and backups would rotate out within seconds. */
+const MIN_INTERVAL_NS = 1e9;
+/** A shorter duration in a file is probably a number of seconds. */
+const MIN_PLAUSIBLE_DURATION_NS = 1e6;
+
+const UNIT_ADVICE = "a number in a configuration file counts as nanoseconds unless it has a unit";
 
 export const ADVERTISE_CLIENT_URLS_UNSET =
   "--advertise-client-urls is required when --listen-client-urls is set explicitly";
@@ -36,11 +43,30 @@ export function checkConfig(
     checkBootstrap(config, values) ??
     checkAutoJoin(config, values) ??
     checkTimeouts(config) ??
+    checkDurations(values, log) ??
     checkBackup(config, values) ??
     checkAuditLog(config) ??
     checkOtherSettings(config, log) ??
     checkTls(config.tls)
   );
+}
+
+/**
+ * Enforces the minimum of Quorate's own intervals. etcd's flags have none, so they get a warning.
+ */
+function checkDurations(values: FlagValues, log: Logger): string | undefined {
+  const isFromFile = values.get("config-file") !== "";
+  for (const { name, kind } of FLAGS) {
+    const ns = values.get(name) as number;
+    if (kind === interval && ns !== 0 && ns < MIN_INTERVAL_NS) {
+      const problem = `--${name} must be at least 1s (set to ${formatDuration(ns)})`;
+      return isFromFile ? `${problem}; ${UNIT_ADVICE}, as in 24h` : problem;
+    }
+    if (kind === duration && isFromFile && ns > 0 && ns < MIN_PLAUSIBLE_DURATION_NS) {
+      log.warn(`${name} is only ${formatDuration(ns)}, because ${UNIT_ADVICE}`);
+    }
+  }
+  return undefined;
 }
 
 function checkAuditLog({ auditLogRotation }: EtcdConfig): string | undefined {
@@ -76,8 +102,7 @@ function checkBackup({ backup }: EtcdConfig, values: FlagValues): string | undef
       ? "--backup-continuous requires --backup-dir"
       : undefined;
   }
-  // An interval near 0 would rotate out all existing backups within seconds.
-  if (backup.intervalMs < 1000) {
+  if (backup.intervalMs === 0) {
     return "--backup-interval must be at least 1s; to disable automatic backups, unset --backup-dir";
   }
   // The message omits the value, because it may be a private key.

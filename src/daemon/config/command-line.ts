@@ -3,6 +3,7 @@
 // only after `=`. Parsing stops at the first positional argument.
 
 import { ParseError, quote } from "../../cli/go-text.ts";
+import { redactFlagValue } from "../../cli/redact.ts";
 import type { ServerFlag } from "../../config/flag.ts";
 import { FLAG_SECTIONS, type FlagValues, findFlag, IGNORED_FLAGS } from "../../config/flags.ts";
 import { findRemovedFlag } from "./removed-flags.ts";
@@ -60,7 +61,7 @@ function trySetFlag(flag: ServerFlag, value: string, values: FlagValues): string
     if (!(error instanceof ParseError)) throw error;
     return flag.kind.isBoolean
       ? `invalid boolean value ${quote(value)} for -${flag.name}: ${error.message}`
-      : `invalid value ${quote(value)} for flag -${flag.name}: ${error.message}`;
+      : `invalid value ${quote(redactFlagValue(flag.name, value))} for flag -${flag.name}: ${error.message}`;
   }
 }
 
@@ -103,7 +104,7 @@ export const USAGE = `Usage:
 
   etcd --config-file FILE
     Read the configuration from a YAML or JSON file, ignoring flags and environment variables.
-    Durations in the file are integer nanoseconds (600000000000 for 10m).
+    A duration without a unit counts as nanoseconds.
 
 Every flag can also be set as an environment variable, such as ETCD_MAX_WALS for --max-wals.
 

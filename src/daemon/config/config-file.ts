@@ -1,6 +1,7 @@
 // Reads `--config-file`, in YAML 1.1 or JSON. Keys are flag names, except that TLS, discovery and
-// socket options are nested in groups. Durations are integer nanoseconds. Error messages match Go's
-// decoder, because etcd prints that decoder's messages.
+// socket options are nested in groups. A value that has the type of etcd's field means the same as
+// in etcd, so an integer duration is in nanoseconds. Any other scalar is parsed like the flag's
+// value, where etcd would reject it. Error messages match Go's decoder, because etcd prints them.
 //
 // As in etcd, unknown keys are ignored, but we log them. A misplaced TLS option fails startup,
 // because ignoring it would leave the member open to every client.
@@ -9,6 +10,7 @@ import { readFileSync } from "node:fs";
 import { fileErrorText } from "../../base/file-error.ts";
 import { pushAll } from "../../base/lists.ts";
 import { ParseError } from "../../cli/go-text.ts";
+import { type YamlNode, yamlValue } from "../../cli/yaml-node.ts";
 import type { ServerFlag } from "../../config/flag.ts";
 import { type FlagValues, findSetting } from "../../config/flags.ts";
 import { findRemovedFlag, removedFlagText } from "./removed-flags.ts";
@@ -111,7 +113,14 @@ function isUrlList(name: string): boolean {
   return name.endsWith("-urls") || name === "cors";
 }
 
-type Json = Readonly<Record<string, unknown>>;
+/** Returns where a setting goes, such as "socket-options.reuse-port", or undefined if nowhere. */
+export function fileKeyOf(name: string): string | undefined {
+  for (const [group, flags] of Object.entries(GROUPS)) {
+    const key = Object.keys(flags).find((candidate) => flags[candidate] === name);
+    if (key !== undefined) return `${group}.${key}`;
+  }
+  return INVALID_TOP_LEVEL_KEYS.has(name) ? undefined : name;
+}
 
 /**
  * Applies the file's settings to `values`. Returns the unknown keys, except those whose value is
@@ -120,20 +129,17 @@ type Json = Readonly<Record<string, unknown>>;
  * @throws ParseError, FileUrlError
  */
 export async function applyConfigFile(path: string, values: FlagValues): Promise<string[]> {
-  // Loaded on demand to keep startup fast, since most members have no configuration file.
-  const { parseYaml } = await import("./yaml.ts");
-  const document = parseYaml(read(path));
-  if (document === null || document === undefined) return [];
-  if (typeof document !== "object" || Array.isArray(document)) {
+  const document = await parseFile(read(path));
+  if (isNull(document)) return [];
+  if (document.kind !== "map") {
     throw decodeError(
       `cannot unmarshal ${typeName(document)} into Go value of type embed.configYAML`,
     );
   }
-  const settings = document as Json;
-  const ignored = applyGroup("", settings, values);
+  const ignored = applyGroup("", document.entries, values);
   // An empty group usually means that its options are not indented under it. For the client group,
   // `checkMisplaced` reports that mistake.
-  if (settings["peer-transport-security"] === null) {
+  if (isNull(document.entries.get("peer-transport-security"))) {
     throw new ParseError("invalid peer-transport-security");
   }
   for (const key of ignored) checkMisplaced(key, values);
@@ -166,25 +172,41 @@ function read(path: string): Uint8Array {
   }
 }
 
-function applyGroup(group: string, settings: Json, values: FlagValues): string[] {
+async function parseFile(bytes: Uint8Array): Promise<YamlNode> {
+  // Loaded on demand to keep startup fast, since most members have no configuration file.
+  const { parseYaml } = await import("../../cli/yaml.ts");
+  try {
+    return parseYaml(bytes);
+  } catch (error) {
+    throw new ParseError(`error converting YAML to JSON: yaml: ${(error as Error).message}`);
+  }
+}
+
+function isNull(node: YamlNode | undefined): boolean {
+  return node?.kind === "scalar" && node.value === null;
+}
+
+function applyGroup(
+  group: string,
+  settings: ReadonlyMap<string, YamlNode>,
+  values: FlagValues,
+): string[] {
   const ignored: string[] = [];
-  for (const rawKey of Object.keys(settings).sort()) {
-    const value = settings[rawKey];
+  for (const rawKey of [...settings.keys()].sort()) {
+    const node = settings.get(rawKey)!;
     // Go's JSON decoder is case-insensitive, so "Client-Cert-Auth" must not be ignored.
     const key = rawKey.toLowerCase();
     const path = group === "" ? key : `${group}.${key}`;
-    if (value === null || value === undefined) continue;
+    if (isNull(node)) continue;
     if (Object.hasOwn(GROUPS, path)) {
-      if (typeof value !== "object" || Array.isArray(value)) {
-        throw fieldError(path, typeName(value), GROUP_TYPES[path]!);
-      }
-      pushAll(ignored, applyGroup(path, value as Json, values));
+      if (node.kind !== "map") throw fieldError(path, typeName(node), GROUP_TYPES[path]!);
+      pushAll(ignored, applyGroup(path, node.entries, values));
       continue;
     }
     const name = group === "" ? key : GROUPS[group]![key];
-    const isKnown = name !== undefined && (group !== "" || !INVALID_TOP_LEVEL_KEYS.has(name));
-    const flag = isKnown ? findSetting(name) : undefined;
-    if (flag !== undefined) applyOption(flag, path, value, values);
+    const flag = name !== undefined && fileKeyOf(name) === path ? findSetting(name) : undefined;
+    const value = yamlValue(node);
+    if (flag !== undefined) applyOption(flag, path, node, values);
     else if (value !== "" && findRemovedFlag(path))
       values.removed.set(path, removedFlagText(path, value));
     else if (value !== "" && value !== false) ignored.push(path);
@@ -192,25 +214,63 @@ function applyGroup(group: string, settings: Json, values: FlagValues): string[]
   return ignored;
 }
 
-function applyOption(flag: ServerFlag, path: string, value: unknown, values: FlagValues): void {
+function applyOption(flag: ServerFlag, path: string, node: YamlNode, values: FlagValues): void {
   const { goType } = flag.kind;
-  if (goType === "bool") {
-    if (typeof value !== "boolean") throw fieldError(path, typeName(value), goType);
-    values.set(flag.name, value);
-  } else if (goType === "[]string") {
-    values.set(flag.name, readStrings(path, value));
-  } else if (goType === "string") {
-    if (typeof value !== "string") throw fieldError(path, typeName(value), goType);
-    applyText(flag, value, values);
-  } else {
-    values.set(flag.name, readNumber(path, value, goType));
+  const mismatch = typeMismatch(path, node, goType);
+  if (mismatch === undefined) {
+    const value = goValue(node);
+    if (goType === "string") applyText(flag, value as string, values);
+    else values.set(flag.name, value);
+    return;
   }
+  const text = flagText(flag, node);
+  if (text === undefined) throw mismatch;
+  const isEtcdFlag = flag.since.length > 0;
+  if (isEtcdFlag) values.looselyTypedKeys.push(path);
+  try {
+    // As in the environment, an empty value leaves the default.
+    if (text !== "") values.parse(flag, text);
+  } catch (error) {
+    if (!(error instanceof ParseError)) throw error;
+    if (isEtcdFlag) throw mismatch;
+    throw new ParseError(`line ${node.line}: invalid value for ${path}: ${error.message}`);
+  }
+}
+
+/** Returns the error of etcd's decoder, if a field of `goType` cannot hold the value. */
+function typeMismatch(path: string, node: YamlNode, goType: string): ParseError | undefined {
+  const actual = typeName(node);
+  if (goType === "[]string" && node.kind === "list") {
+    // Go leaves the item empty.
+    const items = node.items.filter((item) => !isNull(item));
+    return items.map((item) => typeMismatch(path, item, "string")).find(Boolean);
+  }
+  if (actual === goType) return undefined;
+  const value = node.kind === "scalar" ? node.value : undefined;
+  if (typeof value !== "number" || !/int|Duration/.test(goType))
+    return fieldError(path, actual, goType);
+  const fits = Number.isInteger(value) && (value >= 0 || !goType.startsWith("uint"));
+  return fits ? undefined : fieldError(path, `number ${value}`, goType);
+}
+
+function goValue(node: YamlNode): unknown {
+  return node.kind === "list" ? node.items.map((item) => yamlValue(item) ?? "") : yamlValue(node);
+}
+
+/** Returns the value as it would be written on the command line, if it can be. */
+function flagText(flag: ServerFlag, node: YamlNode): string | undefined {
+  if (node.kind === "scalar") return node.text;
+  if (node.kind === "map")
+    return flag.name.endsWith("-json") ? JSON.stringify(yamlValue(node)) : undefined;
+  const texts = node.items.flatMap((item) => (item.kind === "scalar" ? [item.text] : []));
+  const isList = flag.kind.goType === "[]string" || URL_LISTS.has(flag.name);
+  return isList && texts.length === node.items.length ? texts.join(",") : undefined;
 }
 
 function applyText(flag: ServerFlag, value: string, values: FlagValues): void {
   if (flag.name === "v2-deprecation" || flag.name === "discovery-fallback") {
     // Any value is accepted, as in etcd.
-    values.set(flag.name, value.split(","));
+    values.set(flag.name, flag.name === "v2-deprecation" ? value.split(",") : value);
   } else if (flag.name === "initial-cluster-state") {
     // Validated with the rest of the configuration. An empty value means "new".
     values.set(flag.name, value === "" ? "new" : value);
@@ -226,26 +286,9 @@ function applyText(flag: ServerFlag, value: string, values: FlagValues): void {
   }
 }
 
-function readStrings(path: string, value: unknown): string[] {
-  if (!Array.isArray(value)) throw fieldError(path, typeName(value), "[]string");
-  return value.map((item) => {
-    if (typeof item !== "string") throw fieldError(path, typeName(item), "string");
-    return item;
-  });
-}
-
-function readNumber(path: string, value: unknown, goType: string): number {
-  if (typeof value !== "number") throw fieldError(path, typeName(value), goType);
-  const unsigned = goType.startsWith("uint");
-  if (!Number.isInteger(value) || (unsigned && value < 0)) {
-    throw fieldError(path, `number ${value}`, goType);
-  }
-  return value;
-}
-
-function typeName(value: unknown): string {
-  if (Array.isArray(value)) return "array";
-  return typeof value === "boolean" ? "bool" : typeof value;
+function typeName(node: YamlNode): string {
+  if (node.kind !== "scalar") return node.kind === "list" ? "array" : "object";
+  return typeof node.value === "boolean" ? "bool" : typeof node.value;
 }
 
 function fieldError(path: string, what: string, goType: string): ParseError {

@@ -51,7 +51,7 @@ export function applyEnvironment(environment: Environment, values: FlagValues, l
     } catch (error) {
       if (!(error instanceof ParseError)) throw error;
       parseError = new ParseError(
-        `invalid value ${quote(value)} for ${variable}: ${error.message}`,
+        `invalid value ${quote(redactFlagValue(flag.name, value))} for ${variable}: ${error.message}`,
       );
     }
   }

@@ -9,6 +9,7 @@
 import { listOf } from "../../../../base/english.ts";
 import { printable } from "../../../../base/printable.ts";
 import type { CommandBody } from "../../../../cli/command.ts";
+import { parseTypedDuration } from "../../../../cli/typed-duration.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
 import type { Admin } from "../../../../client/rpc/generated/admin.ts";
 import { Cluster } from "../../../../client/rpc/generated/cluster.ts";
@@ -21,7 +22,6 @@ import { connectedGroup, displayName, isWorking } from "../../../../wire/health-
 import { Code } from "../../../../wire/status.ts";
 import { badArguments, Exit, ExitCode } from "../../../common/exit.ts";
 import { textView } from "../../../common/printers.ts";
-import { parseTypedDuration } from "../../../common/time-argument.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
 import { memberNamed } from "../member.ts";
 import { ConnectionError, codeOf, EndpointClient } from "./endpoints.ts";

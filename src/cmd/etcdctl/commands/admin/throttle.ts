@@ -3,6 +3,7 @@
 
 import { shortDurationText } from "../../../../base/duration-text.ts";
 import type { CommandBody } from "../../../../cli/command.ts";
+import { parseTypedDuration } from "../../../../cli/typed-duration.ts";
 import {
   DEFAULT_THROTTLE_MS,
   selectorFrom,
@@ -17,7 +18,6 @@ import {
 } from "../../../../wire/generated/messages/quorate.ts";
 import { badArguments } from "../../../common/exit.ts";
 import { messageView, tableView, type View } from "../../../common/printers.ts";
-import { parseTypedDuration } from "../../../common/time-argument.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
 import { endpointClients, queryAll, writeToOneMember } from "./endpoints.ts";
 import { warnIfNotEnforced } from "./maintenance.ts";

@@ -8,6 +8,7 @@ import { humanSize } from "../../../../base/human-size.ts";
 import { latin1 } from "../../../../base/latin1.ts";
 import { printable } from "../../../../base/printable.ts";
 import type { CommandBody } from "../../../../cli/command.ts";
+import { parseTypedDuration } from "../../../../cli/typed-duration.ts";
 import {
   type ClientRates,
   clientKey,
@@ -27,7 +28,6 @@ import { Code } from "../../../../wire/status.ts";
 import { terminalControl } from "../../../common/console.ts";
 import { badArguments } from "../../../common/exit.ts";
 import { tableView, type View } from "../../../common/printers.ts";
-import { parseTypedDuration } from "../../../common/time-argument.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
 import { dbSizeText, findingText, totalBytes } from "./du.ts";
 import {
