@@ -11,7 +11,7 @@ import { freePorts } from "../../support/ports.ts";
 import { findRoot, readTextFile } from "../../support/repository.ts";
 
 const { text } = readTextFile("docs/guides/database-space.md");
-const [start, write, inspect, recover] = [...text.matchAll(/```sh\n(.*?)```/gs)].map(
+const [overview, start, write, inspect, recover] = [...text.matchAll(/```sh\n(.*?)```/gs)].map(
   ([, block]) => block!,
 );
 
@@ -41,6 +41,7 @@ test("with auto-maintenance, all writes succeed", async (t) => {
   const run = await startMember(t);
   assert.equal(run(write!), "OK\n".repeat(40));
   assert.match(run(inspect!), /compact \d+ +done.*\/demo\//s);
+  assert.match(run(`PATH=$PWD/bin:$PATH\n${overview}`), /live data.*\/demo\/.*compact \d+ +done/s);
 });
 
 /** Asserts that the file is about as small as the one live value of 1 MB allows. */
