@@ -110,10 +110,10 @@ export interface File {
    */
   read(target: Uint8Array, position: number): number;
   /**
-   * Fills `target` from `position` without blocking on the disk. Returns false if the range is not
-   * fully in the page cache or extends past EOF.
+   * Fills `target[start, end)` from `position` without blocking on the disk. Returns false if the
+   * range is not fully in the page cache or extends past EOF.
    */
-  readCached(target: Uint8Array, position: number): boolean;
+  readCached(target: Uint8Array, position: number, start?: number, end?: number): boolean;
   /**
    * Loads a range into the page cache in the thread pool, so that a `read` after `done` does not
    * block. Errors are ignored here and surface in that `read`.

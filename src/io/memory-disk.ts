@@ -137,8 +137,13 @@ class MemoryFile implements File {
     return this.#contents.read(target, position);
   }
 
-  readCached(target: Uint8Array, position: number): boolean {
-    return this.read(target, position) === target.length;
+  readCached(
+    target: Uint8Array,
+    position: number,
+    start = 0,
+    end: number = target.length,
+  ): boolean {
+    return this.read(target.subarray(start, end), position) === end - start;
   }
 
   prefetch(_position: number, _lengthBytes: number, done: () => void): void {

@@ -18,7 +18,8 @@ import { FileReader } from "./file-reader.ts";
 import { isExclusive, isOpenElsewhere } from "./file-sharing.ts";
 import { BLOCK_BYTES, closeDescriptor, openIfLarge, truncateGradually } from "./gradual-free.ts";
 import type { Disk, Done, File, OpenOptions, WorkerSession } from "./io.ts";
-import { addressOf, type LibcFunction, lastErrno, lastError, platformFunction } from "./libc.ts";
+import { iovecOf } from "./iovec.ts";
+import { type LibcFunction, lastErrno, lastError, platformFunction } from "./libc.ts";
 import { spacePoolOf } from "./space-pool.ts";
 import { stallMeter } from "./stall-meter.ts";
 
@@ -216,8 +217,6 @@ let prefetchScratch: Uint8Array | undefined;
 
 /** With this flag, Linux's preadv2 fails instead of waiting for the disk. */
 const RWF_NOWAIT = 8;
-/** The struct iovec of a 64-bit system: address and length. */
-const iovec = new BigUint64Array(new ArrayBuffer(16));
 /** Without preadv2, a read that exceeds this duration is assumed to have missed the page cache. */
 const SLOW_READ_MS = 1;
 /**
@@ -228,7 +227,7 @@ const COLD_FACTOR = 9;
 
 function findPreadv2(): LibcFunction | null {
   if (!process.arch.endsWith("64")) return null;
-  return platformFunction("long preadv2(int, void *, int, int64_t, int)");
+  return platformFunction("long preadv2(int, uintptr_t, int, int64_t, int)");
 }
 
 let fallocate: LibcFunction | null | undefined;
@@ -257,22 +256,27 @@ class NodeFile extends FileReader implements File {
     this.#workers = workers;
   }
 
-  readCached(target: Uint8Array, position: number): boolean {
+  readCached(
+    target: Uint8Array,
+    position: number,
+    start = 0,
+    end: number = target.length,
+  ): boolean {
     assert(this.#isOpen, "read from a closed file", this.path);
+    assert(start >= 0 && start <= end && end <= target.length, "read outside its target", end);
     if (this.#preadv2 === undefined) this.#preadv2 = findPreadv2();
     if (this.#preadv2 !== null) {
-      iovec[0] = addressOf(target);
-      iovec[1] = BigInt(target.length);
+      const iovec = iovecOf(target, start, end);
       const count = this.#preadv2(this.#descriptor, iovec, 1, position, RWF_NOWAIT);
-      if (count >= 0 || lastErrno() === constants.errno.EAGAIN) return count === target.length;
+      if (count >= 0 || lastErrno() === constants.errno.EAGAIN) return count === end - start;
       this.#preadv2 = null;
     }
     const beganMs = performance.now();
     if (beganMs < this.#coldUntilMs) return false;
-    const count = this.read(target, position);
+    const count = this.read(target.subarray(start, end), position);
     const nowMs = performance.now();
     if (nowMs - beganMs > SLOW_READ_MS) this.#coldUntilMs = nowMs + COLD_FACTOR * (nowMs - beganMs);
-    return count === target.length;
+    return count === end - start;
   }
 
   prefetch(position: number, lengthBytes: number, done: () => void): void {

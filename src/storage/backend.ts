@@ -43,7 +43,8 @@ import {
   scanRecords,
 } from "./overlay.ts";
 import type { RecordGenerator } from "./record-batch.ts";
-import { copyRecords, type RecordCopies } from "./record-copies.ts";
+import { copyRecords } from "./record-copies.ts";
+import type { RecordCopies } from "./record-copy-list.ts";
 import { newFoundRecord, type RecordUse } from "./revision-search.ts";
 import { Bucket } from "./schema.ts";
 import { openStoreSteps, removeUnfinishedCopies, type Store } from "./store.ts";
@@ -217,7 +218,8 @@ export class Backend {
    */
   copyRecords(copies: RecordCopies): boolean {
     try {
-      return copyRecords(this.#queue.store.db.view, this.#queue.batches, copies);
+      const { store, batches } = this.#queue;
+      return copyRecords(store.db.view, batches, copies, store.positioned);
     } catch (error) {
       throw this.reportCorruption(error);
     }

@@ -9,7 +9,8 @@ import { assert } from "../base/assert.ts";
 import type { JobQueue } from "../io/job-queue.ts";
 import { attempt, type Task, TaskScope } from "../io/task.ts";
 import type { CommitQueue } from "./commit-queue.ts";
-import { copyBufferedRecords, copyRecordsJob, RecordCopies } from "./record-copies.ts";
+import { copyBufferedRecords, copyRecordsJob } from "./record-copies.ts";
+import { RecordCopies } from "./record-copy-list.ts";
 import type { Store } from "./store.ts";
 
 /** The size of a batch: 200 records of 10 KB, whose pages the disk can read concurrently. */

@@ -4,7 +4,8 @@ import fc from "fast-check";
 import { assertWithSmallLimits } from "../../test/support/property.ts";
 import { Db, emptyFile } from "./bolt/db.ts";
 import { recordChecksum } from "./checksum.ts";
-import { copyRecords, MAX_COPIES, RecordCopies } from "./record-copies.ts";
+import { copyRecords } from "./record-copies.ts";
+import { MAX_COPIES, RecordCopies } from "./record-copy-list.ts";
 import { findRevision, newFoundRecord } from "./revision-search.ts";
 import { writeRevision } from "./schema.ts";
 

@@ -16,6 +16,7 @@ import type { Meta } from "./bolt/meta.ts";
 import { decodeMeta, FREELIST_ABSENT } from "./bolt/meta.ts";
 import { checkedNextDepth, DEFAULT_PAGE_SIZE } from "./bolt/page.ts";
 import { type BulkJob, type BulkOptions, runBulkJob } from "./bulk.ts";
+import { PositionedReader } from "./positioned-reader.ts";
 import { Prefetcher } from "./prefetcher.ts";
 import { ALL_BUCKETS, Bucket, MetaKey, readRevision, readUint64, uint64Bytes } from "./schema.ts";
 import { verifySteps } from "./verify.ts";
@@ -79,6 +80,7 @@ export class Store {
   readonly file: File;
   readonly prefetcher: Prefetcher;
   readonly db: Db;
+  readonly positioned: PositionedReader;
   /** The freelist scan, which `openStoreSteps` starts and `scanFreelistInBackground` may finish. */
   readonly freelistScan: Generator<Span, void>;
   /** True if the disk lacked the space for the last `refillReserve`. */
@@ -102,6 +104,8 @@ export class Store {
     this.file = file;
     this.prefetcher = new Prefetcher(file, this.prefetch);
     this.db = withCorruptionContext(file, () => new Db(this.prefetcher, loadsFreelist));
+    this.positioned = new PositionedReader(file);
+    this.db.observer = this.positioned.positions;
     this.freelistScan = this.db.loadFreelist();
     this.#fileSizeBytes = file.sizeBytes();
   }

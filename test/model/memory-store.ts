@@ -6,7 +6,7 @@ import { Change, type DeferredValue } from "../../src/storage/batch.ts";
 import { recordChecksum } from "../../src/storage/checksum.ts";
 import type { EntryVisitor, RecordVisitor } from "../../src/storage/overlay.ts";
 import type { RecordGenerator } from "../../src/storage/record-batch.ts";
-import type { RecordCopies } from "../../src/storage/record-copies.ts";
+import type { RecordCopies } from "../../src/storage/record-copy-list.ts";
 import type { RecordUse } from "../../src/storage/revision-search.ts";
 import { Bucket, type BucketName, MetaKey, uint64Bytes } from "../../src/storage/schema.ts";
 

@@ -72,6 +72,8 @@ function diskSuite(name: string, makeDisk: () => { disk: Disk; root: string; end
         const target = text(".....");
         assert.ok(file.readCached(target.subarray(1, 4), 2));
         assert.deepEqual(target, text(".llo."));
+        assert.ok(file.readCached(target, 0, 3, 5));
+        assert.deepEqual(target, text(".llhe"));
         for (const position of [1, 5, 2 ** 32]) assert.ok(!file.readCached(target, position));
         file.close();
       }),

@@ -476,7 +476,8 @@ export class SimFile implements File {
     badBlocks.set(this.#file("read"), pagesOf(position, 1)[0]!);
   }
 
-  readCached(target: Uint8Array, position: number): boolean {
+  readCached(bytes: Uint8Array, position: number, start?: number, end?: number): boolean {
+    const target = bytes.subarray(start, end);
     if (this.#isCached(position, target.length))
       return this.read(target, position) === target.length;
     // A failed read may have partly filled the buffer, so poison it.

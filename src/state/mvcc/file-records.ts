@@ -11,7 +11,8 @@ import {
   type RecordVisitor,
   scanRecords,
 } from "../../storage/overlay.ts";
-import { copyRecords, type RecordCopies } from "../../storage/record-copies.ts";
+import { copyRecords } from "../../storage/record-copies.ts";
+import type { RecordCopies } from "../../storage/record-copy-list.ts";
 import { newFoundRecord } from "../../storage/revision-search.ts";
 import type { BucketName } from "../../storage/schema.ts";
 import type { Store } from "../../storage/store.ts";

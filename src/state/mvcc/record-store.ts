@@ -8,7 +8,7 @@ import type { DeferredValue } from "../../storage/batch.ts";
 import { ReusedMemory, type ScanMemory } from "../../storage/bolt/scan.ts";
 import type { EntryVisitor, RecordVisitor } from "../../storage/overlay.ts";
 import type { RecordGenerator } from "../../storage/record-batch.ts";
-import type { RecordCopies } from "../../storage/record-copies.ts";
+import type { RecordCopies } from "../../storage/record-copy-list.ts";
 import type { RecordUse } from "../../storage/revision-search.ts";
 import type { BucketName } from "../../storage/schema.ts";
 

@@ -1,7 +1,7 @@
 // The batches of a large range that are being read, or have been read and wait for the client.
 
 import { assert } from "../../base/assert.ts";
-import type { RecordCopies } from "../../storage/record-copies.ts";
+import type { RecordCopies } from "../../storage/record-copy-list.ts";
 import type { RecordCopier } from "../mvcc/record-store.ts";
 
 /** While one batch is being sent, the worker reads the second and need not wait for the third. */

@@ -18,7 +18,7 @@
 
 import { assert } from "../../base/assert.ts";
 import { COPY_BATCH_BYTES } from "../../storage/background-copier.ts";
-import { MAX_COPIES, RecordCopies } from "../../storage/record-copies.ts";
+import { MAX_COPIES, RecordCopies } from "../../storage/record-copy-list.ts";
 import {
   KeyValueView,
   sizeKeyValueOf,

@@ -18,6 +18,7 @@ import {
   ELEMENT_BYTES,
   headerProblem,
   PAGE_HEADER_BYTES,
+  type Page,
   PageFlag,
   type PageSource,
   pageError,
@@ -74,7 +75,15 @@ export class View {
   }
 }
 
+/** Follows entries to the pages to which commits move them. */
+export interface CommitObserver {
+  /** `leaf` is valid only during the call. It will be at `position` in the file once published. */
+  onLeafWritten(bucket: string, leaf: Page, position: number): void;
+  onPublished(): void;
+}
+
 export class Db {
+  observer: CommitObserver | undefined;
   readonly pageSize: number;
   readonly cache: PageCache;
   readonly freelist: Freelist = new Freelist();
@@ -173,6 +182,7 @@ export class Db {
     tx.memory.release();
     this.#previousPageCount = this.#view.meta.pageCount;
     this.#view = new View(this.cache, tx.newMeta);
+    this.observer?.onPublished();
   }
 
   /** Keeps the pages of the latest state unchanged until `unpin`. */

@@ -32,7 +32,7 @@ import {
   writeNode,
 } from "./node.ts";
 import type { PageOutput } from "./output.ts";
-import { BoltError, checkedNextDepth, PAGE_HEADER_BYTES, type Page } from "./page.ts";
+import { BoltError, checkedNextDepth, PAGE_HEADER_BYTES, Page, PageFlag } from "./page.ts";
 
 /** Selects the nodes that `Tree.relocate` moves to lower pages of the file. */
 export interface Relocation {
@@ -60,7 +60,10 @@ export interface Relocation {
  */
 const MAX_REPACKED_PAGES = 128;
 
+type LeafListener = (leaf: Page) => void;
+
 export class Tree {
+  readonly #onLeafWritten: LeafListener | undefined;
   readonly #store: TreeStore;
   readonly #writer: NodeWriter;
   readonly #merger: Merger;
@@ -85,10 +88,11 @@ export class Tree {
    * @param root a page ID, or the node of an inline bucket (a small bucket without its own pages)
    * @param fill the fraction of each page to fill when a node is split
    */
-  constructor(store: TreeStore, root: number | Node, fill: number) {
+  constructor(store: TreeStore, root: number | Node, fill: number, onLeafWritten?: LeafListener) {
     this.#store = store;
+    this.#onLeafWritten = onLeafWritten;
     const fillBytes = Math.floor(store.pageSize * fill);
-    this.#writer = new NodeWriter(store, fillBytes);
+    this.#writer = new NodeWriter(store, fillBytes, onLeafWritten);
     this.#merger = new Merger(store, fillBytes / 2);
     this.#rootPage = typeof root === "number" ? root : 0;
     this.root = typeof root === "number" ? undefined : root;
@@ -468,7 +472,7 @@ export class Tree {
     // bbolt requires a branch to keep two children.
     if (savedPages <= 0 || childCount < 2) return Math.max(leaves.length, 1);
     for (const leaf of leaves) freePage(store, leaf);
-    const entries = new NodeWriter(store, store.pageSize).spill(packed);
+    const entries = new NodeWriter(store, store.pageSize, this.#onLeafWritten).spill(packed);
     const { inodes } = parent;
     parent.inodes = inodes.slice(0, first).concat(entries, inodes.slice(first + leaves.length));
     return entries.length;
@@ -645,6 +649,7 @@ const BYTES_PER_WORK = 16 * 1024;
 const KEY_CHUNK_BYTES = 4096;
 
 class NodeWriter {
+  readonly #onLeafWritten: LeafListener | undefined;
   readonly #store: TreeStore;
   /** The fill target when a node is split. */
   readonly #fillBytes: number;
@@ -652,7 +657,8 @@ class NodeWriter {
   #keys = new Uint8Array(0);
   #keyBytes = 0;
 
-  constructor(store: TreeStore, fillBytes: number) {
+  constructor(store: TreeStore, fillBytes: number, onLeafWritten: LeafListener | undefined) {
+    this.#onLeafWritten = onLeafWritten;
     this.#store = store;
     this.#fillBytes = fillBytes;
   }
@@ -721,6 +727,15 @@ class NodeWriter {
     const expectedPages = Math.min(Math.max(remainingPages, 1), MAX_EXPECTED_PAGES);
     const slot = output.allocatePages(pageCount, expectedPages);
     writeNode(node, from, to, slot, pageCount - 1);
+    if (node.isLeaf) {
+      const header = {
+        id: slot.page,
+        flags: PageFlag.leaf,
+        count: to - from,
+        overflow: pageCount - 1,
+      };
+      this.#onLeafWritten?.(new Page(slot.bytes, slot.view, slot.at, header));
+    }
     this.#store.nodesTouched += Math.ceil(size / BYTES_PER_WORK);
     const first = node.inodes[from];
     if (first === undefined) return branchInode(slot.bytes, 0, 0, slot.page);

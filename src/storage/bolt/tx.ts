@@ -75,7 +75,7 @@ export class Tx implements TreeStore {
     let bucket = this.#buckets.get(name);
     if (bucket === undefined) {
       const header = this.#db.view.bucket(name)?.header;
-      bucket = { sequence: header?.sequence ?? 0, tree: this.#treeOf(header, fill) };
+      bucket = { sequence: header?.sequence ?? 0, tree: this.#treeOf(name, header, fill) };
       this.#buckets.set(name, bucket);
     }
     return bucket.tree;
@@ -165,9 +165,12 @@ export class Tx implements TreeStore {
     return this.#newMeta;
   }
 
-  #treeOf(header: BucketHeader | undefined, fill: number): Tree {
-    if (header === undefined) return new Tree(this, newLeaf(), fill);
-    return new Tree(this, header.inline ? nodeOf(header.inline) : header.root, fill);
+  #treeOf(name: string, header: BucketHeader | undefined, fill: number): Tree {
+    const root = header?.inline ? nodeOf(header.inline) : (header?.root ?? newLeaf());
+    const { observer } = this.#db;
+    return new Tree(this, root, fill, (leaf) =>
+      observer?.onLeafWritten(name, leaf, leaf.id * this.pageSize),
+    );
   }
 
   #spillBucket(rootBucket: Tree, name: string, bucket: OpenBucket): void {
