@@ -5,6 +5,7 @@ import { createHash } from "node:crypto";
 import { existsSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
+import { commitOf } from "./bundle/commit.ts";
 import { ROOT } from "./paths.ts";
 
 const INPUT_FOLDERS = ["src", "packages/client/src", "tools/bundle"];
@@ -30,7 +31,7 @@ function fingerprintInputs(): string {
       .filter((path) => /(?<!\.test)\.(tsx?|css|html|json)$/.test(path))
       .map((path) => join(folder, path)),
   );
-  const hash = createHash("sha256");
+  const hash = createHash("sha256").update(commitOf(ROOT));
   for (const path of [...INPUT_FILES, ...sources.sort()]) {
     hash.update(`${path} ${statSync(join(ROOT, path)).mtimeMs}\n`);
   }

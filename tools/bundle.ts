@@ -13,6 +13,7 @@ import { copyFileSync, mkdirSync, readFileSync, rmSync, writeFileSync } from "no
 import { isBuiltin } from "node:module";
 import { basename, dirname, join } from "node:path";
 import { type BuildOptions, build, type Metafile, type Plugin } from "esbuild";
+import { commitOf } from "./bundle/commit.ts";
 import { copyDeclarations, emitDeclarations, trimReexports } from "./bundle/declarations.ts";
 import { bundledPackages, formatLicenses, type PackageInfo } from "./bundle/licenses.ts";
 import { lineTableStatement } from "./bundle/line-table.ts";
@@ -86,6 +87,7 @@ const ESM: BuildOptions = {
   alias: Object.fromEntries(
     UNUSED_OPTIONAL_PACKAGES.map((name) => [name, "./tools/bundle/missing-module.cjs"]),
   ),
+  define: { QUORATE_COMMIT: JSON.stringify(commitOf(ROOT)) },
   minifySyntax: true,
   minifyWhitespace: true,
   // Node.js prints the entire source line of an uncaught error.
@@ -103,7 +105,7 @@ const COMMON_JS: BuildOptions = {
   outExtension: { ".js": ".cjs" },
   // Compile `import()` to `require()`, which still evaluates a module only when it is needed.
   supported: { "dynamic-import": false },
-  define: { "import.meta.url": "importMetaUrl", QUORATE_BUNDLE_DIR: "__dirname" },
+  define: { ...ESM.define, "import.meta.url": "importMetaUrl", QUORATE_BUNDLE_DIR: "__dirname" },
   banner: { js: declareModuleUrl("__filename") },
 };
 

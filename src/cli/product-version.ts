@@ -1,7 +1,7 @@
 // The output of `etcd --version`. Scripts parse the first line, so it reports the etcd version that
 // we implement. Quorate's own version is on the last line.
 
-import { ETCD_VERSION, PRODUCT_VERSION } from "../base/etcd-version.ts";
+import { BUILD_COMMIT, BUILD_VERSION, ETCD_VERSION } from "../base/etcd-version.ts";
 
 /** Maps `process.arch` to Go's GOARCH names. */
 const architectures: Readonly<Record<string, string>> = {
@@ -21,10 +21,10 @@ export function goVersionText(): string {
 export function versionText(): string {
   return [
     `etcd Version: ${ETCD_VERSION}`,
-    "Git SHA: none (Quorate, etcd in TypeScript)",
+    `Git SHA: ${BUILD_COMMIT || "none"} (Quorate, etcd in TypeScript)`,
     `Go Version: ${goVersionText()}`,
     `Go OS/Arch: ${process.platform}/${architectureName()}`,
-    `Quorate Version: ${PRODUCT_VERSION}`,
+    `Quorate Version: ${BUILD_VERSION}`,
     "",
   ].join("\n");
 }

@@ -66,6 +66,7 @@ import { detectSupervisor } from "./supervisor.ts";
 import type { AuditFile } from "./telemetry/audit-file.ts";
 import {
   auditMetrics,
+  buildMetrics,
   clientBufferMetrics,
   clientLimitMetrics,
   eventLoopMetrics,
@@ -137,7 +138,11 @@ export class ClientPorts {
   );
   readonly #deps: ClientPortsDeps;
   readonly #servers: ClientServer[] = [];
-  readonly #metrics: Metric[] = [...processMetrics(), ...eventLoopMetrics(stallMeter)];
+  readonly #metrics: Metric[] = [
+    ...buildMetrics(),
+    ...processMetrics(),
+    ...eventLoopMetrics(stallMeter),
+  ];
   readonly #audit: Audit | undefined;
   /** The memory budget for client buffers, shared by all ports. */
   readonly bufferBudget: SharedBudget;

@@ -9,6 +9,7 @@ import {
   type Metric,
   type Sample,
 } from "../../api/http/exposition.ts";
+import { BUILD_VERSION } from "../../base/etcd-version.ts";
 import { KeyedMap } from "../../base/keyed-map.ts";
 import type { SharedBudget } from "../../io/shared-budget.ts";
 import type { StallMeter } from "../../io/stall-meter.ts";
@@ -21,6 +22,16 @@ import type { RateLimiter } from "../../server/admission/rate-limiter.ts";
 import { CODE_NAMES } from "../../wire/status-text.ts";
 import type { AuditFile } from "./audit-file.ts";
 import { fileBackedRssBytes } from "./process-info.ts";
+
+/** Exported even while the member loads its data, so that the alerts recognize it as a member. */
+export function buildMetrics(): Metric[] {
+  return gauges({
+    quorate_build_info: [
+      "Always 1. The label holds Quorate's version, followed by the build's commit if it is known.",
+      () => [{ labels: { version: BUILD_VERSION }, value: 1 }],
+    ],
+  });
+}
 
 export function auditMetrics({ written, dropped }: AuditFile): Metric[] {
   return counters({

@@ -4,7 +4,7 @@
 import { availableParallelism, cpus } from "node:os";
 import { join } from "node:path";
 import { formatDuration, formatDurationMs } from "../../base/duration-text.ts";
-import { ETCD_VERSION, PRODUCT_VERSION } from "../../base/etcd-version.ts";
+import { BUILD_COMMIT, ETCD_VERSION, PRODUCT_VERSION } from "../../base/etcd-version.ts";
 import { humanSize } from "../../base/human-size.ts";
 import { type Logger, silentLogger } from "../../base/log.ts";
 import { architectureName, goVersionText } from "../../cli/product-version.ts";
@@ -54,7 +54,7 @@ export function logStart(
   const retention = formatDuration(parseRetention(autoCompactionMode, autoCompactionRetention));
   log.info("starting an etcd server", {
     "etcd-version": ETCD_VERSION,
-    "git-sha": `none (Quorate ${PRODUCT_VERSION})`,
+    "git-sha": `${BUILD_COMMIT || "none"} (Quorate ${PRODUCT_VERSION})`,
     "go-version": goVersionText(),
     "go-os": process.platform,
     "go-arch": architectureName(),

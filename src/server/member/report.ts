@@ -1,7 +1,7 @@
 // The fields of a member's report that come from the core. Its peers base safety checks, quotas and
 // leadership on them (cluster/peer-status.ts), so they must not depend on an addition.
 
-import { ETCD_VERSION, PRODUCT_VERSION } from "../../base/etcd-version.ts";
+import { BUILD_VERSION, ETCD_VERSION } from "../../base/etcd-version.ts";
 import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
 import { sharedSettings } from "../cluster/settings.ts";
 import type { MemberCore } from "../core.ts";
@@ -35,7 +35,7 @@ export function coreReporter(core: MemberCore, sources: ReportSources): () => Co
   const { options, state, backend } = core;
   const settings = sharedSettings(options, state.quota.quotaBytes);
   return () => ({
-    version: PRODUCT_VERSION,
+    version: BUILD_VERSION,
     etcdVersion: ETCD_VERSION,
     leaderId: sources.cluster.elections.leaderId,
     appliedIndex: backend.appliedIndex,
