@@ -89,6 +89,20 @@ export class Family<Metric> {
     return this.#children.get(others.join("\u0000"))?.metric ?? this.#add(others);
   }
 
+  /**
+   * Creates a series for every combination of these label values, given as one list per label.
+   * Prometheus cannot tell that a counter which first appears with the value 1 has increased, so
+   * call this for all values that are known in advance.
+   */
+  startAtZero(...valuesByLabel: readonly (readonly string[])[]): this {
+    const combinations = valuesByLabel.reduce<string[][]>(
+      (heads, values) => heads.flatMap((head) => values.map((value) => [...head, value])),
+      [[]],
+    );
+    for (const values of combinations) this.with(...values);
+    return this;
+  }
+
   #add(values: readonly string[]): Metric {
     const metric = this.#make();
     this.#children.set(values.join("\u0000"), { values, metric });

@@ -9,10 +9,13 @@ import { Errors } from "../wire/errors.ts";
 import { Code, type RpcError } from "../wire/status.ts";
 
 /** The limits of the transports, which reset a stream or close a connection without a status. */
-export type TransportLimit = "connections" | "streams" | "flood" | "headers" | "stall";
+const TRANSPORT_LIMITS = ["connections", "streams", "flood", "headers", "stall"] as const;
+export type TransportLimit = (typeof TRANSPORT_LIMITS)[number];
 
 export class LimitReports {
-  readonly transportHits: Family<Counter> = new Family(["limit"], () => new Counter());
+  readonly transportHits: Family<Counter> = new Family(["limit"], () => new Counter()).startAtZero(
+    TRANSPORT_LIMITS,
+  );
   readonly #transportLog: RateLimitedLog;
   readonly #requestLog: RateLimitedLog;
 

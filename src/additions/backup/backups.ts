@@ -105,7 +105,10 @@ const CATCH_UP_TIMEOUT_MS = 5 * 60_000;
 
 export class Backups {
   /** Attempts by result: "good" or "failed". */
-  readonly results: Family<Counter> = new Family(["result"], () => new Counter());
+  readonly results: Family<Counter> = new Family(["result"], () => new Counter()).startAtZero([
+    "good",
+    "failed",
+  ]);
   progress: BackupProgress = { step: "waiting" };
   readonly #deps: BackupsDeps;
   readonly #state: BackupState = {
@@ -131,7 +134,6 @@ export class Backups {
     this.#listing = new BackupListing(deps);
     this.#startedMs = deps.clock.monotonicMs();
     // Export both counters from the start. Prometheus misses an increase if it never scraped the 0.
-    for (const result of ["good", "failed"]) this.results.with(result);
   }
 
   /** The backup that `health` describes. */

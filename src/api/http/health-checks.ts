@@ -44,6 +44,7 @@ const CHECKS: Record<string, Check> = {
 };
 const LIVEZ = ["serializable_read"];
 const READYZ = ["data_corruption", "serializable_read", "linearizable_read", "non_learner"];
+const STATUSES = ["success", "error"];
 
 export class HealthChecks {
   readonly successes: Counter = new Counter();
@@ -51,7 +52,9 @@ export class HealthChecks {
   readonly checkCounts: Family<Counter> = new Family(
     ["type", "name", "status"],
     () => new Counter(),
-  );
+  )
+    .startAtZero(["livez"], LIVEZ, STATUSES)
+    .startAtZero(["readyz"], READYZ, STATUSES);
   readonly lastResults: Family<Gauge> = new Family(["type", "name"], () => new Gauge());
   readonly #member: HealthSource;
   readonly #log: Logger;

@@ -40,6 +40,22 @@ export class PeerMetrics {
   /** Oldest first. */
   #removedIds: string[] = [];
 
+  /** Exports the peer's counters as 0, so that Prometheus sees their first increase. */
+  addPeer(localId: string, id: string): void {
+    this.knownPeers.with(localId, id).set(1);
+    this.disconnectedPeers.startAtZero([localId], [id]);
+    this.snapshotReceiveFailures.startAtZero([id, UNKNOWN_SENDER]);
+    const others = [
+      this.sentBytes,
+      this.receivedBytes,
+      this.sentFailures,
+      this.snapshotsSent,
+      this.snapshotSendFailures,
+      this.snapshotsReceived,
+    ];
+    for (const family of others) family.startAtZero([id]);
+  }
+
   /**
    * Removes the series of a removed peer, and of any other ID that is not in `currentIds`. Those
    * come from requests that outlast a removal, and from senders that never become members.

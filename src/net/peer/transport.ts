@@ -147,7 +147,7 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
     this.#remotes.delete(id);
     this.#warnOfInvalidUrls(id, urls);
     this.#peers.set(id, new Peer(context, id, urls));
-    this.metrics.knownPeers.with(context.localId, hexId(id)).set(1);
+    this.metrics.addPeer(context.localId, hexId(id));
     context.log.info("added remote peer", {
       "local-member-id": context.localId,
       "remote-peer-id": hexId(id),

@@ -46,9 +46,21 @@ interface LearnerPromotionDeps {
   readonly options: { readonly electionMs: number };
 }
 
+/** The reasons for which a leader rejects a promotion. */
+const REJECTIONS = [
+  Errors.LearnerNotReady,
+  Errors.MemberNotFound,
+  Errors.MemberNotLearner,
+  Errors.MemberNotEnoughStarted,
+  Errors.TimeoutWaitAppliedIndex,
+  Errors.Timeout,
+];
+
 export class LearnerPromotion {
   readonly successes: Counter = new Counter();
-  readonly failures: Family<Counter> = new Family(["Reason"], () => new Counter());
+  readonly failures: Family<Counter> = new Family(["Reason"], () => new Counter()).startAtZero(
+    REJECTIONS.map(({ message }) => message),
+  );
   readonly #deps: LearnerPromotionDeps;
 
   constructor(deps: LearnerPromotionDeps) {

@@ -120,7 +120,7 @@ export class LeaderPlacement {
     this.#deps = deps;
     this.#lastFollowedMs = deps.clock.monotonicMs();
     // Export the zeros, so that Prometheus sees the first transfer as an increase.
-    for (const reason of REASONS) deps.metrics.leadershipTransfers.with(reason);
+    deps.metrics.leadershipTransfers.startAtZero(REASONS);
   }
 
   report(): Pick<MemberReport, "leaderPriority" | "gaveUpLeadership" | "failedAsLeaderAgeMs"> {

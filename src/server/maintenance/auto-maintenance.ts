@@ -63,8 +63,9 @@ const MAX_EVENTS = 200;
 /** Minimum time before an action that was not executed is logged again. */
 const LOG_REPEAT_MS = 3600_000;
 
+const OUTCOMES = ["done", "skipped", "observed"] as const;
 /** An error means that the action has failed. */
-type Outcome = "done" | "skipped" | "observed" | Error;
+type Outcome = (typeof OUTCOMES)[number] | Error;
 
 interface MaintenanceEvent {
   readonly unixMs: number;
@@ -101,7 +102,13 @@ interface AutoMaintenanceDeps {
 
 export class AutoMaintenance {
   readonly events: MaintenanceEvent[] = [];
-  readonly actions: Family<Counter> = new Family(["action", "result"], () => new Counter());
+  readonly actions: Family<Counter> = new Family(
+    ["action", "result"],
+    () => new Counter(),
+  ).startAtZero(
+    RULES.map(({ action }) => action),
+    [...OUTCOMES, "failed"],
+  );
   readonly reclaimedBytes: Counter = new Counter();
   readonly #deps: AutoMaintenanceDeps;
   readonly #changed = new Condition();

@@ -1,5 +1,6 @@
 // A workload that touches every metric, and a parser for metric names, types, labels and buckets.
 
+import assert from "node:assert/strict";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { AlarmAction, AlarmType } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
 import type { MemberProcess } from "../../support/member-process.ts";
@@ -15,6 +16,8 @@ export async function exerciseMetrics({ client, endpoint }: MemberProcess): Prom
   const { id } = await client.lease.leaseGrant({ ttl: 100 });
   await client.lease.leaseRevoke({ id });
   const { header } = await client.maintenance.status();
+  // etcd exports the counter of failed promotions only after the first.
+  await assert.rejects(client.cluster.memberPromote({ id: header!.memberId }));
   const alarm = { memberID: header!.memberId, alarm: AlarmType.NOSPACE };
   await client.maintenance.alarm({ action: AlarmAction.ACTIVATE, ...alarm });
   await client.maintenance.defragment();
