@@ -105,11 +105,11 @@ export interface RecoverableRange {
 }
 
 /** Matches the `<cluster ID>-<member ID>` at the start of a file or directory name. */
-const OWNER_IDS = /^([0-9a-f]+)-([0-9a-f]+)(?:-|$)/;
+export const OWNER_IDS: RegExp = /^([0-9a-f]+)-([0-9a-f]+)(?:-|$)/;
 /** Matches what follows those IDs in the name of a full backup, whatever its format. */
 const BACKUP_TIME = /^\d{8}T\d{6}Z-/;
 /** The name of a full backup has its time rounded down to a second. */
-const NAME_RESOLUTION_MS = 1000;
+export const NAME_RESOLUTION_MS = 1000;
 
 /**
  * Lists a destination's backups and runs by timeline, ignoring unrelated files. Calls
@@ -464,8 +464,12 @@ export function describeEnd({ backups, runs }: Timeline): { endMs: number; doubt
         `recreated or a clock was wrong; to restore it, set --to-revision ${highest.revision}`,
     );
   }
-  const endTimes = runs.map(({ toMs }) => toMs);
-  return { endMs: maxOf(endTimes, newest.unixMs), doubts };
+  return { endMs: endMsOf({ backups: [newest], runs }), doubts };
+}
+
+/** Returns the latest time that the timeline's files cover, or 0 if none has a time. */
+export function endMsOf({ backups, runs }: Pick<Timeline, "backups" | "runs">): number {
+  return maxOf([...backups.map(({ unixMs }) => unixMs), ...runs.map(({ toMs }) => toMs)], 0);
 }
 
 /** Returns "revision 21 (2026-01-31T13:01:02.000Z)", or only the revision if `unixMs` is 0. */

@@ -14,6 +14,7 @@ import { isoTime } from "../../io/system-clock.ts";
 import {
   closedText,
   describeFork,
+  endMsOf,
   type FullBackup,
   formatRestorePoint,
   listSegments,
@@ -200,14 +201,14 @@ function runsToList({ runs }: Timeline, index: number, goal: Goal): Run[] {
 /**
  * Reads every file of a timeline, and replays every recoverable range from its oldest full backup.
  * Reports unusable files to `onBadFile`, and returns the other problems. Skips the segments if no
- * full backup is usable.
+ * full backup is usable. `newestMs` is the time of the newest state that the readable files hold.
  *
  * @throws Error if the destination fails
  */
 export async function verifyTimeline(
   options: RecoveryDeps,
   timeline: Timeline,
-): Promise<{ problems: string[]; segmentCount: number }> {
+): Promise<{ problems: string[]; segmentCount: number; newestMs?: number }> {
   let outage: Error | undefined;
   const onBadFile: OnBadFile = (path, error) => {
     if (!error.isTransient) return options.onBadFile(path, error);
@@ -255,7 +256,8 @@ export async function verifyTimeline(
     const point = formatRestorePoint(last.toRevision, last.periods.at(-1)?.toMs ?? 0);
     problems.push(`the newest changes cannot be restored; the last recoverable point is ${point}`);
   }
-  return { problems, segmentCount };
+  const reachable = segments.filter(({ toIndex }) => toIndex <= last.toIndex);
+  return { problems, segmentCount, newestMs: endMsOf({ backups, runs: reachable }) };
 }
 
 /** Finds the places where a member has uploaded segments that no longer exist. */

@@ -16,10 +16,12 @@ import {
 } from "../../additions/backup/archive-catalog.ts";
 import { findRestorable, type RestorableRange } from "../../additions/backup/listing.ts";
 import { type RecoveryDeps, recover, verifyTimeline } from "../../additions/backup/restore.ts";
+import { isReplaced } from "../../additions/backup/timeline-succession.ts";
 import { shortDurationText } from "../../base/duration-text.ts";
 import { countOf } from "../../base/english.ts";
 import type { CommandBody } from "../../cli/command.ts";
 import type { FlagSet } from "../../cli/flag-set.ts";
+import { parseTypedDuration } from "../../cli/typed-duration.ts";
 import { withArchive } from "../../daemon/backup/open-archive.ts";
 import { removeQuietly } from "../../io/io.ts";
 import { isoTime } from "../../io/system-clock.ts";
@@ -30,10 +32,10 @@ import { PAST_TIME_HELP, parseTimeArgument } from "../common/time-argument.ts";
 import { defineRestoreFlags, prepareRestore } from "./snapshot.ts";
 import type { UtlSession } from "./utl-session.ts";
 
-const LOCATION_HELP = `LOCATION is the value of the server's --backup-dir: a directory, or
+export const LOCATION_HELP = `LOCATION is the value of the server's --backup-dir: a directory, or
 s3://BUCKET/PREFIX[?endpoint=URL&region=REGION] with the settings of the aws CLI.`;
 
-function locationOf(args: readonly string[]): string {
+export function locationOf(args: readonly string[]): string {
   if (args.length !== 1) throw badArguments("expected one argument: a directory or an s3:// URL");
   return args[0]!;
 }
@@ -176,15 +178,38 @@ ${LOCATION_HELP}`,
   },
 };
 
+function ageProblem(newestMs: number, nowMs: number, maxAgeMs: number): string | undefined {
+  const ageMs = nowMs - newestMs;
+  if (Math.abs(ageMs) <= maxAgeMs) return undefined;
+  const point = `the newest restorable point, ${isoTime(newestMs)},`;
+  // Otherwise, one file from a host with a wrong clock would hide that the backups have stopped.
+  if (ageMs < 0) return `${point} is in the future, so its age is unknown; check the clocks`;
+  return `${point} is ${shortDurationText(ageMs)} old, which exceeds --max-age`;
+}
+
 export const verifyCommand: CommandBody<UtlSession> = {
   long: `Downloads and checks every file, and replays all archived changes. Exits with status 1 if a
 file is missing or corrupted, even if a restore could use another member's files instead.
 
+With --max-age, it also fails if the newest restorable point is too old, so that a scheduled run
+notices backups that have stopped. The limit applies to each timeline, except for one that had ended
+before another began, as it does at a restore.
+
 ${LOCATION_HELP}`,
+  example: "  etcdutl backup verify /var/backups/etcd --max-age 25h",
   prepare(flags) {
     const archive = defineArchiveFlags(flags);
+    const maxAgeNs = flags.durationNs(
+      "max-age",
+      0,
+      "fail if the newest restorable point is older than this, such as 25h",
+      parseTypedDuration,
+    );
     return async (session, args) => {
       session.checkOutputFormat();
+      if (maxAgeNs.changed && maxAgeNs.value <= 0) throw badArguments("--max-age must be positive");
+      // Ages count from the listing, because a verification can take longer than --max-age.
+      const startMs = session.deps.clock.wallMs();
       const lines: string[] = [];
       const timelines: object[] = [];
       let problemCount = 0;
@@ -195,7 +220,11 @@ ${LOCATION_HELP}`,
         const selected = verifiesAll ? all : [selectTimeline(all, id, /* target */ undefined)];
         for (const timeline of selected) {
           badFiles.clear();
-          const { problems, segmentCount } = await verifyTimeline(deps, timeline);
+          const { problems, segmentCount, newestMs } = await verifyTimeline(deps, timeline);
+          if (maxAgeNs.changed && newestMs !== undefined && !isReplaced(timeline, selected)) {
+            const problem = ageProblem(newestMs, startMs, maxAgeNs.value / 1e6);
+            if (problem !== undefined) problems.push(problem);
+          }
           const count = problems.length + badFiles.size;
           const backups = countOf(timeline.backups.length, "full backup");
           const segments = countOf(segmentCount, "segment");
@@ -207,6 +236,7 @@ ${LOCATION_HELP}`,
             timeline: timeline.id,
             fullBackups: timeline.backups.length,
             segments: segmentCount,
+            newestTime: newestMs === undefined ? undefined : isoTime(newestMs),
             problems,
             unusableFiles: [...badFiles],
           });

@@ -40,6 +40,13 @@ const backup: readonly Command<UtlSession>[] = [
     load: async () => (await import("./backup.ts")).listCommand,
   },
   {
+    name: "remove",
+    noAbbreviation: true,
+    arguments: "<location> --timeline <ID>",
+    short: "Deletes the backups of an earlier timeline",
+    load: async () => (await import("./backup-remove.ts")).removeCommand,
+  },
+  {
     name: "restore",
     arguments: "<location> {--output <filename> | --data-dir <directory>} [options]",
     short: "Restores the data as of a time or revision",

@@ -5,6 +5,7 @@ import { execFile, execFileSync } from "node:child_process";
 import { truncateSync } from "node:fs";
 import { join } from "node:path";
 import { type TestContext, test } from "node:test";
+import { setTimeout } from "node:timers/promises";
 import { promisify } from "node:util";
 import { listBackups } from "../../support/backup-directory.ts";
 import {
@@ -17,6 +18,11 @@ import { startMemoryBucket } from "../../support/memory-bucket.ts";
 import { freePorts } from "../../support/ports.ts";
 import { programPath } from "../../support/programs.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
+
+/** The names of backups have their time in whole seconds. */
+function nextSecond(): Promise<void> {
+  return setTimeout(1000);
+}
 
 function setUp(t: TestContext, variables: Readonly<Record<string, string>> = {}) {
   const cwd = temporaryDirectory("backup-copies", t);
@@ -64,7 +70,7 @@ test("a clone and its original see each other in S3, and a restore asks for the 
   const { run, start, copy } = setUp(t, bucket.env);
   await (await start("production", bucket.location)).stop();
   copy("production", "clone");
-  await start("clone", bucket.location);
+  const clone = await start("clone", bucket.location);
   const { endpoint } = await start("production", bucket.location);
   const { stdout } = await run("etcdctl", `--endpoints=${endpoint}`, "status");
   assert.match(stdout, /another copy of a data directory has used .*set --timeline [0-9a-f]{12}/s);
@@ -72,4 +78,18 @@ test("a clone and its original see each other in S3, and a restore asks for the 
     run("etcdutl", "backup", "restore", bucket.location, "--output=out.db"),
     /two copies of a data directory have written to this location/,
   );
+
+  // The runbook's cleanup leaves only production's timeline.
+  await clone.stop();
+  await nextSecond();
+  await run("etcdctl", `--endpoints=${endpoint}`, "backup");
+  const current = /--timeline (\w+)/.exec(stdout)![1]!;
+  const listed = await run("etcdutl", "backup", "list", bucket.location);
+  for (const id of new Set(listed.stdout.match(/^[0-9a-f]{12}/gm))) {
+    if (id === current) continue;
+    await run("etcdutl", "backup", "remove", bucket.location, `--timeline=${id}`, "--yes");
+    assert.ok(![...bucket.objects.keys()].some((key) => key.includes(id)));
+  }
+  const left = await run("etcdutl", "backup", "list", bucket.location);
+  assert.deepEqual([...new Set(left.stdout.match(/^[0-9a-f]{12}/gm)), left.stderr], [current, ""]);
 });

@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { mkdirSync } from "node:fs";
+import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { promisify } from "node:util";
@@ -66,6 +66,7 @@ const CASES: readonly Case[] = [
   ["etcdutl backup verify", "backups", () => ({ ok: true, "timelines.0.problems": [] })],
   ["etcdutl backup restore", "backups --output=s.db", () => ({ path: "s.db" })],
   ["etcdutl backup restore", restoreWithAbsentPeer, () => ({ path: "copy" })],
+  ["etcdutl backup remove", removeEarlierTimeline, () => ({ fullBackups: 1, removed: true })],
   ["etcdutl snapshot suggest-bump", "s.db", () => ({})],
   ["etcdutl doctor", "s.db", () => ({ healthy: true })],
   ["etcdutl recover", "--snapshot=s.db --output=r.db", () => ({ path: "r.db" })],
@@ -98,6 +99,11 @@ async function restoreWithAbsentPeer(): Promise<string> {
   const [own, other] = [await unusedUrl(), await unusedUrl()];
   const cluster = `--initial-advertise-peer-urls=${own} --initial-cluster=a=${own},b=${other}`;
   return `backups --data-dir=copy --name=a --bump-revision=0 ${cluster}`;
+}
+
+async function removeEarlierTimeline(): Promise<string> {
+  writeFileSync(join(directory, "backups", "1-2-20200101T000000Z-r1-k1-tabc-i1-c0.db"), "");
+  return "backups --timeline=abc --yes";
 }
 
 /** Returns the standard output. */
