@@ -38,7 +38,7 @@ export type ProblemCode =
   | ("member-moved" | `link-${"mtu" | "one-way" | "down" | "lossy" | "slow"}`)
   | ("no-fault-tolerance" | "force-new-cluster" | "tls-files-unusable" | "certificate-expiry")
   | ("backup-failed" | "continuous-backup-failing" | "backup-lost" | "backup-timeline-closed")
-  | "retention-cut-short"
+  | ("no-backups" | "retention-cut-short")
   | ("config-drift" | "peer-port-admits-clients" | "client-locked-out" | "throttle-active")
   | ("split-brain" | "duplicate-member" | "stale-member" | "member-partitioned" | "peer-link")
   | ("different-clusters" | `endpoint-${"connection" | "tls" | "auth" | "unsupported"}`)
@@ -162,6 +162,8 @@ export const PROBLEMS: Readonly<Record<ProblemCode, ProblemType>> = {
   "backup-lost": risk(["NOTICE"], "backup-failed"),
   /** In the last hour, a clone or an older state of a member has used its backup destination. */
   "backup-timeline-closed": risk(["NOTICE"], "backup-failed"),
+  /** No member takes automatic backups. */
+  "no-backups": risk(["NOTICE"], "backup-failed"),
   /** A flag that should be the same on all members differs. */
   "config-drift": risk(["NOTICE"], "config-drift"),
   /** Members and clients share a CA, so a client could act as a member. */

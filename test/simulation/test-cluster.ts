@@ -20,7 +20,7 @@ import type { Waiter } from "../../src/server/replication/proposals.ts";
 import { RangeResult, range } from "../../src/state/range/range.ts";
 import { validSnapshots } from "../../src/storage/wal/log-summary.ts";
 import { decodeKeyValue } from "../../src/wire/generated/messages/kv.ts";
-import type { HealthReport } from "../../src/wire/generated/messages/quorate.ts";
+import type { HealthReport, Problem } from "../../src/wire/generated/messages/quorate.ts";
 import type { Message } from "../../src/wire/generated/messages/raft.ts";
 import {
   encodeDeleteRangeRequest,
@@ -83,6 +83,8 @@ export class TestCluster {
   onFatal: (at: number, error: Error) => void = (_, error) => assert.fail(error);
   /** Called for each Raft message. The network's own hook belongs to the safety checks. */
   onSent: (message: Message) => void = () => {};
+  /** Most simulated clusters take no backups, so `report` omits that notice unless this is set. */
+  showsNoBackupsNotice = false;
   readonly #features: Feature[] = [];
   /** Sorted by number. */
   readonly #nodes: SimNode[] = [];
@@ -422,7 +424,9 @@ export class TestCluster {
       report = result;
     });
     assert.ok(this.until(() => report !== undefined));
-    return report!;
+    const isShown = ({ code }: Problem): boolean =>
+      code !== "no-backups" || this.showsNoBackupsNotice;
+    return { ...report!, problems: report!.problems.filter(isShown) };
   }
 
   // --- Waiting. The methods return false after a minute of simulated time.

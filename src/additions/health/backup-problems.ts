@@ -3,9 +3,21 @@
 import { shortDurationText } from "../../base/duration-text.ts";
 import { printable } from "../../base/printable.ts";
 import type { BackupHealth } from "../../wire/generated/messages/quorate.ts";
-import { archiveText, backupText, displayName } from "../../wire/health-report.ts";
+import { archiveText, backupText, displayName, runsEtcd } from "../../wire/health-report.ts";
 import { type KnownProblem, newProblem } from "../../wire/problem-table.ts";
 import { type Cluster, serviceChecks } from "./observation.ts";
+
+/** Reported only if every member says so itself, because one member's backups are enough. */
+export function noBackupProblems({ members, reporting }: Cluster): KnownProblem[] {
+  const without = reporting.filter((one) => !runsEtcd(one) && one.report.backup === undefined);
+  if (without.length < members.length) return [];
+  return [
+    newProblem("no-backups", {
+      summary: "no member takes automatic backups",
+      details: ["Set --backup-dir, unless you save snapshots in another way."],
+    }),
+  ];
+}
 
 export function lostBackupProblems(cluster: Cluster): KnownProblem[] {
   return cluster.reporting.flatMap((member) => {

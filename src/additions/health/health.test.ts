@@ -19,6 +19,20 @@ import type { RpcError } from "../../wire/status.ts";
 import { evaluateCluster } from "./problems.ts";
 import { evaluateResource } from "./resources.ts";
 
+test("a lack of backups is reported only if every member confirms it", () => {
+  const cluster = TestCluster.started({ size: 3, status: true });
+  cluster.showsNoBackupsNotice = true;
+  const isReported = (): boolean => {
+    cluster.world.runFor(15_000);
+    return cluster.report(1).problems.some(({ code }) => code === "no-backups");
+  };
+  assert.equal(isReported(), true);
+  cluster.stop(3);
+  assert.equal(isReported(), false);
+  cluster.start(3, { backup: { directory: "/backups", intervalMs: DAY_MS, keepCount: 2 } });
+  assert.equal(isReported(), false);
+});
+
 test("every member of a healthy cluster gives the same report", () => {
   const cluster = TestCluster.started({ size: 3, status: true });
   for (const at of [1, 2, 3]) {
@@ -113,7 +127,7 @@ test("a member that responds but has no leader is a problem", () => {
   });
   assert.deepEqual(
     problems.map(({ summary }) => summary),
-    ["m3 is not committing writes"],
+    ["m3 is not committing writes", "no member takes automatic backups"],
   );
   assert.equal(faultTolerance, 0);
 });
@@ -228,7 +242,7 @@ test("the notice about a repair clears after a day", () => {
       alarms: [],
       leaderChanges: 0,
       heartbeatMs: 100,
-    }).problems[0]?.severity;
+    }).problems.find(({ code }) => code === "member-repaired")?.severity;
   };
   assert.deepEqual([severityAfter(DAY_MS - 1), severityAfter(DAY_MS)], ["NOTICE", undefined]);
 });

@@ -28,6 +28,7 @@ import {
   backupProblems,
   closedTimelineProblems,
   lostBackupProblems,
+  noBackupProblems,
 } from "./backup-problems.ts";
 import {
   noSpaceProblems,
@@ -102,6 +103,7 @@ const CAUSE_CHECKS: readonly CauseCheck[] = [
   backupProblems,
   archiveProblems,
   electionProblems,
+  noBackupProblems,
 ];
 
 /** Tests pass no `causeChecks`, to show that the symptoms are enough to detect every outage. */

@@ -91,7 +91,10 @@ test("a full quota is a problem for everyone, but only administrators see its pr
   assert.match(reportFor("root").problems[0]!.summary, /^prefix quota a\/q\/ is 100% full/);
   const scraped = fixture.served.member.additions.health.scrapedReport("unauthenticated")!;
   for (const { problems, prefixQuotas } of [reportFor("mallory"), scraped]) {
-    assert.deepEqual([problems.map(({ code }) => code), prefixQuotas], [["prefix-quota"], []]);
+    assert.deepEqual(
+      [problems.map(({ code }) => code), prefixQuotas],
+      [["prefix-quota", "no-backups"], []],
+    );
     const [{ summary, details }] = problems as [Problem];
     assert.doesNotMatch(`${summary} ${details}`, /a\/q|1 of 1/);
   }

@@ -80,6 +80,7 @@ describe("symptoms", { concurrency: true }, () => {
     assert.deepEqual((await ctl("status")).match(/^(NOTICE|WARNING).*/gm), [
       "NOTICE  the certificate of the client cn=app address=127.0.0.1 was rejected repeatedly",
       "NOTICE  the certificate of the client cn=expired address=127.0.0.1 was rejected repeatedly",
+      "NOTICE  no member takes automatic backups",
     ]);
 
     const expiries = async () => (await get("/metrics")).match(/^quorate_certificate_expiry.*/gm);
@@ -126,9 +127,13 @@ describe("symptoms", { concurrency: true }, () => {
       await logIn("app", "old");
       status = await ctl("--user=root:pw", "status");
     };
-    await until(() => /^HEALTHY.*NOTICE/s.test(status), { next: logInAll, what: "a lockout" });
+    await until(() => /^HEALTHY.*was rejected/s.test(status), {
+      next: logInAll,
+      what: "a lockout",
+    });
     assert.deepEqual(status.match(/^(NOTICE|WARNING).*/gm), [
       "NOTICE  the password of the client user=app address=127.0.0.1 was rejected repeatedly",
+      "NOTICE  no member takes automatic backups",
     ]);
   });
 

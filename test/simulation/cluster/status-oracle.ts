@@ -292,6 +292,7 @@ export class StatusOracle {
     const wereFrequent = elections > THRESHOLDS.leaderChangesNoticeCount;
     return problems.filter(({ code, severity, memberId }) => {
       if (severity !== "NOTICE") return true;
+      if (code === "no-backups") return false;
       if (code === "member-crashed") return !this.#crashedIds.has(memberId);
       return !(code === "leader-changes" && wereFrequent);
     });

@@ -663,6 +663,13 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     status: "HEALTHY",
     inject: (cluster) => throttle(cluster, "user=shop&agent=shop+v2", "rate=10"),
   },
+  "no-backups": {
+    description: "No member has --backup-dir.",
+    status: "HEALTHY",
+    inject: (cluster) => {
+      cluster.showsNoBackupsNotice = true;
+    },
+  },
   "backup-good": {
     description: "Every member has taken a backup.",
     status: "HEALTHY",
