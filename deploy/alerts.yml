@@ -1,34 +1,103 @@
-# Prometheus rules for Quorate. The scrape job's name must contain "etcd".
+# Prometheus rules for Quorate. `npm run gen:docs` generates this file from tools/docs/alerts.ts.
 #
 # docs/guides/monitoring.md explains the alerts. Each runbook_url is a path in the source tree, and
 # `etcdctl runbook NAME` prints the same page. Prefix the paths with the URL of your own copy.
 # Page for "critical", open a ticket for "warning", and only display "info", which is a NOTICE.
+#
+# A cluster is identified by the labels of its targets, because a dead cluster exports nothing. The
+# rules drop only the labels that differ between members, and keep all others in every alert. If
+# your members differ in another label, such as "rack", add it to every list:
+#
+#   sed -i 's/(instance, /&rack, /g' alerts.yml
 groups:
   - name: etcd
     rules:
+      # The targets that have exported a member's metrics. This rule and the next one read their own
+      # results, so that they remember a target for as long as it is down.
+      - record: instance:etcd_confirmed:up
+        expr: |
+          up and ignoring (version, server_id) (
+            quorate_build_info or quorate_caught_up or etcd_server_id or etcd_server_has_leader == 1
+            or last_over_time(instance:etcd_confirmed:up[1h])
+          )
+      # The targets that have responded without them, such as a proxy, and their replacement pods.
+      - record: instance:etcd_unrelated:up
+        expr: |
+          up{job=~".*etcd.*"} unless instance:etcd_confirmed:up and (
+            up == 1
+            or last_over_time(instance:etcd_unrelated:up[1h])
+            or up and ignoring (instance, pod, node, host, hostname, zone, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, controller_revision_hash) last_over_time(instance:etcd_unrelated:up[1h])
+              unless ignoring (instance, pod, node, host, hostname, zone, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, controller_revision_hash) instance:etcd_confirmed:up
+          )
+      # Only the job's name says what a target is until it has responded for the first time.
+      - record: instance:etcd_member:up
+        expr: instance:etcd_confirmed:up or up{job=~".*etcd.*"} unless instance:etcd_unrelated:up
+
       # Each member exports its view of the whole cluster. As in `etcdctl status`, a member without
       # a quorum speaks only for itself while another member has one.
       - record: instance:quorate_fault_tolerance:trusted
-        expr: quorate_fault_tolerance >= 0 or on (job) quorate_fault_tolerance
+        expr: quorate_fault_tolerance >= 0 or ignoring (instance, pod, node, host, hostname, zone, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, controller_revision_hash) quorate_fault_tolerance
       - record: job:quorate_fault_tolerance:min
-        expr: min by (job) (instance:quorate_fault_tolerance:trusted)
+        expr: min without (instance, pod, node, host, hostname, zone, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, controller_revision_hash) (instance:quorate_fault_tolerance:trusted)
       - record: job:quorate_problems:max
         expr: |
-          max by (job, code, severity, member, runbook) (
+          max without (instance, pod, node, host, hostname, zone, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, controller_revision_hash, local) (
             quorate_problems{local="true"}
-            or quorate_problems and on (job, instance) instance:quorate_fault_tolerance:trusted
+            or quorate_problems and ignoring (code, severity, member, runbook, local) instance:quorate_fault_tolerance:trusted
           )
       # The exit code of `etcdctl status`. The first line that has a result decides.
       - record: job:quorate_health_status:max
         expr: |
-          2 * group by (job) (job:quorate_problems:max{severity="critical"} or ALERTS{alertname="EtcdSplitBrain", alertstate="firing"})
-          or 1 * group by (job) (job:quorate_problems:max{severity="warning"})
-          or 0 * group by (job) (quorate_health_status)
-          or 3 * group by (job) (up{job=~".*etcd.*"})
+          2 * group without (alertname, alertstate, code, severity, member, runbook) (
+            job:quorate_problems:max{severity="critical"} or ALERTS{alertname="EtcdSplitBrain", alertstate="firing"}
+          )
+          or 1 * group without (code, severity, member, runbook) (job:quorate_problems:max{severity="warning"})
+          or 0 * group without (instance, pod, node, host, hostname, zone, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, controller_revision_hash) (quorate_health_status)
+          or 3 * group without (instance, pod, node, host, hostname, zone, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, controller_revision_hash) (
+            instance:etcd_member:up or last_over_time(instance:etcd_confirmed:up[1h])
+          )
+
+      # The other columns of the dashboard's fleet table. Each has at most one series per cluster.
+      - record: job:etcd_leader:info
+        expr: |
+          label_replace(sum without (instance, pod, node, host, hostname, zone, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, controller_revision_hash) (etcd_server_is_leader) > 1, "leader", "several", "", "")
+          or ignoring (leader) group without (instance, pod, node, host, hostname, zone, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, controller_revision_hash) (
+            label_replace(label_replace(etcd_server_is_leader == 1, "leader", "$1", "instance", "(.+)"), "leader", "$1", "pod", "(.+)")
+          )
+      # A member that runs Quorate also exports the version of etcd that it implements.
+      - record: job:etcd_versions:info
+        expr: |
+          group without (instance, pod, node, host, hostname, zone, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, controller_revision_hash, server_version) (
+            quorate_build_info
+            or ignoring (version) label_replace(quorate_caught_up, "version", "unknown", "", "")
+            or ignoring (version, server_version) (
+              label_replace(etcd_server_version, "version", "etcd $1", "server_version", "(.+)")
+              and ignoring (version, server_version) instance:etcd_confirmed:up
+            )
+          )
+      - record: job:etcd_version:info
+        expr: |
+          label_replace(count without (version) (job:etcd_versions:info) > 1, "version", "mixed", "", "")
+          or ignoring (version) job:etcd_versions:info
+      - record: job:quorate_live_bytes:max
+        expr: max without (instance, pod, node, host, hostname, zone, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, controller_revision_hash) (sum without (prefix) (quorate_prefix_live_bytes))
+      # Infinite if the cluster is known to have no backup. A comparison discards NaN.
+      - record: job:quorate_backup_age_seconds:min
+        expr: |
+          min without (instance, pod, node, host, hostname, zone, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, controller_revision_hash) (
+            quorate_backup_age_seconds < quorate_backup_continuous_age_seconds
+            or quorate_backup_continuous_age_seconds >= 0
+            or quorate_backup_age_seconds >= 0
+          )
+          or Inf * group without (instance, pod, node, host, hostname, zone, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, controller_revision_hash, code, severity, member, runbook) (
+            quorate_backup_age_seconds or job:quorate_problems:max{code="no-backups"}
+          )
+      - record: job:quorate_certificate_expiry_timestamp_seconds:min
+        expr: min without (instance, pod, node, host, hostname, zone, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, controller_revision_hash, port, file) (quorate_certificate_expiry_timestamp_seconds)
 
       # What no member can report.
       - alert: EtcdMembersDown
-        expr: count by (job) (up{job=~".*etcd.*"} == 0)
+        expr: count without (instance, pod, node, host, hostname, zone, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, controller_revision_hash) (instance:etcd_member:up == 0)
         for: 3m
         labels: { severity: warning }
         annotations:
@@ -38,23 +107,44 @@ groups:
       # line covers members that still run etcd.
       - alert: EtcdUnavailable
         expr: |
-          group by (job) (up{job=~".*etcd.*"})
-          unless on (job) (quorate_caught_up == 1 unless quorate_fault_tolerance < 0)
-          unless on (job) (etcd_server_has_leader == 1 unless quorate_caught_up)
+          group without (instance, pod, node, host, hostname, zone, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, controller_revision_hash) (instance:etcd_member:up)
+          unless ignoring (instance, pod, node, host, hostname, zone, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, controller_revision_hash) (quorate_caught_up == 1 unless quorate_fault_tolerance < 0)
+          unless ignoring (instance, pod, node, host, hostname, zone, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, controller_revision_hash) (etcd_server_has_leader == 1 unless quorate_caught_up)
         for: 30s
         labels: { severity: critical }
         annotations:
           summary: No member that Prometheus can scrape is committing writes.
           runbook_url: docs/runbooks/not-serving.md
       - alert: EtcdSplitBrain
-        expr: sum by (job) (etcd_server_is_leader) > 1
+        expr: sum without (instance, pod, node, host, hostname, zone, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, controller_revision_hash) (etcd_server_is_leader) > 1
         for: 2m
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} members are leaders at the same time."
           runbook_url: docs/runbooks/split-brain.md
+      # This does not page, because Prometheus cannot tell a lost cluster from a retired one.
+      - alert: EtcdTargetsMissing
+        expr: |
+          group without (instance, pod, node, host, hostname, zone, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, controller_revision_hash) (last_over_time(instance:etcd_confirmed:up[1h]))
+          unless ignoring (instance, pod, node, host, hostname, zone, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, controller_revision_hash) instance:etcd_member:up
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: All of the cluster's targets have disappeared from Prometheus in the last hour.
+          runbook_url: docs/guides/monitoring.md#several-clusters
+      - alert: EtcdMembersNotScraped
+        expr: |
+          1 + max without (instance, pod, node, host, hostname, zone, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, controller_revision_hash) (
+            count without (Local, Remote) (etcd_network_active_peers > 0) and quorate_caught_up
+          )
+          > count without (instance, pod, node, host, hostname, zone, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, controller_revision_hash) (instance:etcd_member:up)
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} members are running, but fewer targets have these labels. Scrape every member, with the same labels."
+          runbook_url: docs/guides/monitoring.md#several-clusters
 
-      # Generated by `npm run gen:docs` from src/wire/problem-table.ts. Do not edit below this line.
+      # One rule for each severity of each problem in src/wire/problem-table.ts.
       - alert: EtcdWritesNotCommitting
         expr: job:quorate_problems:max{code="writes-not-committing", severity="critical"}
         for: 2m
@@ -468,6 +558,13 @@ groups:
         annotations:
           summary: "{{ with $labels.member }}{{ . }}: {{ end }}In the last hour, a clone or an older state of a member has used its backup destination."
           runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdNoBackups
+        expr: job:quorate_problems:max{code="no-backups", severity="info"}
+        for: 1m
+        labels: { severity: info }
+        annotations:
+          summary: "{{ with $labels.member }}{{ . }}: {{ end }}No member takes automatic backups."
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
       - alert: EtcdConfigDrift
         expr: job:quorate_problems:max{code="config-drift", severity="info"}
         for: 1m
@@ -497,14 +594,14 @@ groups:
           summary: "{{ with $labels.member }}{{ . }}: {{ end }}A throttle is limiting or blocking a client."
           runbook_url: docs/runbooks/{{ $labels.runbook }}.md
       - alert: EtcdDegraded
-        expr: group by (job) (job:quorate_problems:max{severity=~"warning|critical"}) unless on (job) ALERTS{alertstate="firing", code!="", severity=~"warning|critical"}
+        expr: group without (code, severity, member, runbook) (job:quorate_problems:max{severity=~"warning|critical"}) unless ignoring (alertname, alertstate, code, severity, member, runbook) ALERTS{alertname=~"Etcd.+", alertstate="firing", code!="", severity=~"warning|critical"}
         for: 30m
         labels: { severity: warning }
         annotations:
           summary: "The cluster has problems that no other alert covers. Run `etcdctl status`."
           runbook_url: docs/runbooks/README.md
       - alert: EtcdCritical
-        expr: group by (job) (job:quorate_problems:max{severity=~"critical"}) unless on (job) ALERTS{alertstate="firing", code!="", severity=~"critical"}
+        expr: group without (code, severity, member, runbook) (job:quorate_problems:max{severity=~"critical"}) unless ignoring (alertname, alertstate, code, severity, member, runbook) ALERTS{alertname=~"Etcd.+", alertstate="firing", code!="", severity=~"critical"}
         for: 5m
         labels: { severity: critical }
         annotations:

@@ -78,7 +78,7 @@ const RELEASE_JOBS: readonly Job[] = [
   { name: "etcd-tests", command: `${E2E} etcd-tests`, needs: IPROUTE },
   {
     name: "monitoring",
-    command: `${E2E} monitoring && ${E2E} size-alerts && ${E2E} routine-week`,
+    command: `${E2E} monitoring && ${E2E} monitoring-fleet && ${E2E} size-alerts && ${E2E} routine-week`,
     needs: { prometheus: "prometheus", promtool: "prometheus", strace: "strace" },
   },
   {

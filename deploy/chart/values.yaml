@@ -93,7 +93,7 @@ monitoring:
   interval: 15s
   # The labels by which your Prometheus selects these resources.
   labels: {}
-  # Prepended to each alert's runbook_url, which starts with "docs/runbooks/".
+  # Prepended to each alert's runbook_url, which starts with "docs/".
   runbookBaseUrl: ""
 
 # "required" runs at most one member per node. "preferred" also works with fewer nodes than members,

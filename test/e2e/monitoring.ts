@@ -1,12 +1,12 @@
 // Runs a real Prometheus against three members with deploy/alerts.yml. In each incident, the
 // expected alert must fire, and the alerts and the dashboard must agree with `etcdctl status`.
-// Takes 5 minutes. Needs Debian's prometheus, promtool and strace.
+// Takes 5 minutes. Needs Debian's prometheus and strace.
 //
 //   npm run test:e2e -- monitoring
 
 import assert from "node:assert/strict";
-import { execFile, execFileSync, spawn } from "node:child_process";
-import { mkdtempSync, readdirSync, readFileSync, renameSync, rmSync } from "node:fs";
+import { execFile, spawn } from "node:child_process";
+import { mkdtempSync, readdirSync, renameSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -21,7 +21,6 @@ import { freePort } from "../support/ports.ts";
 import { type ClusterMember, ProcessCluster } from "../support/process-cluster.ts";
 import { programPath } from "../support/programs.ts";
 import { healthOf, Prometheus } from "../support/prometheus.ts";
-import { findRoot } from "../support/repository.ts";
 import { until } from "../support/until.ts";
 
 const START_TIMEOUT_MS = 120_000;
@@ -32,7 +31,6 @@ const ALERT_TIMEOUT_MS = 3 * 60_000;
 const AGREEMENT_TIMEOUT_MS = 30_000;
 const QUOTA = "--quota-backend-bytes=50000000";
 
-const deploy = join(findRoot(), "deploy");
 const folder = mkdtempSync(join(tmpdir(), "quorate-monitoring-"));
 const tlsPort = await freePort();
 const cluster = await ProcessCluster.create(folder, Array(3).fill(OUR_ETCD));
@@ -67,18 +65,6 @@ async function untilAgreement(): Promise<void> {
     console.log(`  all agree on ${JSON.stringify(actual.dashboard)}`);
     return;
   }
-}
-
-/** Runs every dashboard query. Some return nothing on a healthy cluster. */
-async function checkDashboard(): Promise<void> {
-  const text = readFileSync(join(deploy, "dashboard.json"), "utf8");
-  const queries = [...text.matchAll(/"expr": (".*")/g)].map(([, query]) => JSON.parse(query!));
-  const empty: string[] = [];
-  for (const query of queries) {
-    if ((await prometheus.query(query.replaceAll("$job", "etcd"))).length === 0) empty.push(query);
-  }
-  console.log(`${queries.length} dashboard queries, of which these have no result:`);
-  for (const query of empty) console.log(`  ${query}`);
 }
 
 /** Writes until a put is rejected. */
@@ -225,9 +211,6 @@ async function injectCriticalFaults(): Promise<void> {
 }
 
 try {
-  for (const [command, file] of [["check", "alerts.yml"] as const, ["test", "alerts.test.yml"]]) {
-    execFileSync("promtool", [command, "rules", join(deploy, file)], { stdio: "inherit" });
-  }
   const secure = `--listen-metrics-urls=https://127.0.0.1:${tlsPort}`;
   cluster.members[0]!.start([QUOTA, secure, ...issueCertificate(100)]);
   for (const member of cluster.members.slice(1)) member.start([QUOTA]);
@@ -242,11 +225,10 @@ try {
   await sleep(BASELINE_MS);
   // A busy host is slow, and may miss a scrape.
   const isQuiet = async (): Promise<boolean> =>
-    (await prometheus.firing()).every((name) => /Slow|Starvation/.test(name));
+    (await prometheus.firing()).every((name) => /Slow|Starvation|NoBackups/.test(name));
   await until(isQuiet, { next: () => sleep(1000), what: "a healthy cluster without alerts" });
-  console.log("a healthy cluster: no alert");
+  console.log("a healthy cluster: only the notice about backups");
   await untilAgreement();
-  await checkDashboard();
 
   await injectWarningFaults();
   await injectCriticalFaults();

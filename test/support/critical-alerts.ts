@@ -7,11 +7,11 @@ export type Scrape = string | undefined;
 /** The rules that this file mirrors, by name. */
 export const MIRRORED_RULES: Readonly<Record<string, string>> = {
   EtcdUnavailable:
-    'group by (job) (up{job=~".*etcd.*"}) ' +
-    "unless on (job) (quorate_caught_up == 1 unless quorate_fault_tolerance < 0) " +
-    "unless on (job) (etcd_server_has_leader == 1 unless quorate_caught_up)",
+    "group without (MEMBER_LABELS) (instance:etcd_member:up) " +
+    "unless ignoring (MEMBER_LABELS) (quorate_caught_up == 1 unless quorate_fault_tolerance < 0) " +
+    "unless ignoring (MEMBER_LABELS) (etcd_server_has_leader == 1 unless quorate_caught_up)",
   "instance:quorate_fault_tolerance:trusted":
-    "quorate_fault_tolerance >= 0 or on (job) quorate_fault_tolerance",
+    "quorate_fault_tolerance >= 0 or ignoring (MEMBER_LABELS) quorate_fault_tolerance",
 };
 
 /** Evaluates EtcdUnavailable for members that run Quorate. */

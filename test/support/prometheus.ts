@@ -10,8 +10,10 @@ import { killOnExit } from "./kill-on-exit.ts";
 import { findRoot } from "./repository.ts";
 import { atIntervals, until } from "./until.ts";
 
+export type Labels = Readonly<Record<string, string>>;
+
 interface Sample {
-  readonly metric: Readonly<Record<string, string>>;
+  readonly metric: Labels;
   readonly value: readonly [number, string];
 }
 
@@ -46,6 +48,23 @@ function distinct(names: string[]): string[] {
   return [...new Set(names)].sort();
 }
 
+/** An address to scrape, with its labels. An address alone is a target of the job "etcd". */
+export type Target = string | { readonly address: string; readonly labels: Labels };
+
+interface Panel {
+  readonly title: string;
+  readonly targets?: { refId: string; expr: string; legendFormat?: string }[];
+}
+
+export function dashboardPanels(): Panel[] {
+  return JSON.parse(readFileSync(join(findRoot(), "deploy/dashboard.json"), "utf8")).panels;
+}
+
+/** Fills in the dashboard's variables. As in Grafana, one without a value is empty. */
+export function withVariables(query: string, variables: Labels = { job: "etcd" }): string {
+  return query.replace(/\$(\w+)/g, (_, name: string) => variables[name] ?? "");
+}
+
 export class Prometheus {
   readonly #port: number;
 
@@ -53,19 +72,22 @@ export class Prometheus {
     this.#port = port;
   }
 
-  /** Resolves when every target, given as host:port, has been scraped. */
+  /** Resolves when every target has been scraped. */
   async start(options: {
     readonly folder: string;
-    readonly targets: readonly string[];
+    readonly targets: readonly Target[];
     readonly editRules: (text: string) => string;
   }): Promise<void> {
     const { folder, targets, editRules } = options;
     const rules = readFileSync(join(findRoot(), "deploy/alerts.yml"), "utf8");
     writeFileSync(join(folder, "alerts.yml"), editRules(rules));
+    const groups = targets.map((one) =>
+      typeof one === "string" ? { targets: [one] } : { targets: [one.address], labels: one.labels },
+    );
     const config = {
       global: { scrape_interval: "2s", evaluation_interval: "1s" },
       rule_files: ["alerts.yml"],
-      scrape_configs: [{ job_name: "etcd", static_configs: [{ targets }] }],
+      scrape_configs: [{ job_name: "etcd", static_configs: groups }],
     };
     // JSON is valid YAML.
     writeFileSync(join(folder, "prometheus.yml"), JSON.stringify(config));
@@ -94,17 +116,14 @@ export class Prometheus {
 
   /** Runs the query of a dashboard panel that has this legend, or else the panel's first query. */
   panel(title: string, legend?: string): Promise<Sample[]> {
-    const dashboard: {
-      panels: { title: string; targets: { expr: string; legendFormat: string }[] }[];
-    } = JSON.parse(readFileSync(join(findRoot(), "deploy/dashboard.json"), "utf8"));
-    const { targets } = dashboard.panels.find((panel) => panel.title === title)!;
+    const { targets = [] } = dashboardPanels().find((panel) => panel.title === title)!;
     const target = targets.find(
       ({ legendFormat }) => legend === undefined || legendFormat === legend,
     );
-    return this.query(target!.expr.replaceAll("$job", "etcd"));
+    return this.query(withVariables(target!.expr));
   }
 
-  /** Returns what the dashboard's first row and the active alerts say, like `healthOf`. */
+  /** Returns what the dashboard's Health row and the active alerts say, like `healthOf`. */
   async health(): Promise<{ dashboard: Health; alerts: string[] }> {
     const [[status], [tolerance], problems, alerts] = await Promise.all([
       this.panel("Status"),

@@ -1,4 +1,5 @@
-// Generates an alert rule for each problem that a member can report, at each of its severities.
+// Generates deploy/alerts.yml from the rules in alerts.template.yml, and adds an alert rule for
+// each problem that a member can report, at each of its severities.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
@@ -8,7 +9,20 @@ import { ROOT } from "../paths.ts";
 
 const TABLE = readFileSync(join(ROOT, "src/wire/problem-table.ts"), "utf8");
 const END_OF_MEMBER_PROBLEMS = "// Only etcdctl finds";
-const END_OF_HANDWRITTEN_RULES = "Do not edit below this line.\n";
+
+/**
+ * The target labels that usually differ between the members of one cluster. PromQL has no
+ * variables, so the rules repeat the list. Kubernetes puts the last three on a StatefulSet's pods,
+ * and scrape configurations that use pod annotations copy them.
+ */
+export const MEMBER_LABELS: string = [
+  ...["instance", "pod", "node", "host", "hostname", "zone"],
+  "statefulset_kubernetes_io_pod_name",
+  "apps_kubernetes_io_pod_index",
+  "controller_revision_hash",
+].join(", ");
+/** The labels of `job:quorate_problems:max` that do not come from the targets. */
+const PROBLEM_LABELS = "code, severity, member, runbook";
 
 /**
  * How many minutes a problem must last. A warning outlasts a reboot, and a symptom outlasts the
@@ -46,9 +60,11 @@ export function alertRules(): string {
       });
     });
   });
-  const current = readFileSync(join(ROOT, "deploy/alerts.yml"), "utf8");
+  const template = readFileSync(join(ROOT, "tools/docs/alerts.template.yml"), "utf8");
   return [
-    upTo(current, END_OF_HANDWRITTEN_RULES),
+    template
+      .replaceAll("MEMBER_LABELS", MEMBER_LABELS)
+      .replaceAll("PROBLEM_LABELS", PROBLEM_LABELS),
     ...rules,
     // This outlasts a rolling reboot, in which one member after the other is unreachable.
     fallbackRule("EtcdDegraded", "warning|critical", /* minutes */ 30),
@@ -59,10 +75,11 @@ export function alertRules(): string {
 /** Covers problems that keep replacing each other, and codes that are newer than the rules. */
 function fallbackRule(alert: string, severities: string, minutes: number): string {
   const severity = severities.split("|")[0]!;
-  const firing = `ALERTS{alertstate="firing", code!="", severity=~"${severities}"}`;
+  const problems = `job:quorate_problems:max{severity=~"${severities}"}`;
+  const firing = `ALERTS{alertname=~"Etcd.+", alertstate="firing", code!="", severity=~"${severities}"}`;
   return ruleText({
     alert,
-    expr: `group by (job) (job:quorate_problems:max{severity=~"${severities}"}) unless on (job) ${firing}`,
+    expr: `group without (${PROBLEM_LABELS}) (${problems}) unless ignoring (alertname, alertstate, ${PROBLEM_LABELS}) ${firing}`,
     minutes,
     severity,
     summary: "The cluster has problems that no other alert covers. Run `etcdctl status`.",

@@ -145,7 +145,8 @@ function problemsPage(): string[] {
     "## Alerts",
     `A problem's rule in [deploy/alerts.yml](../../deploy/alerts.yml) fires after 1 to 10 minutes, with the problem's
 severity. \`EtcdDegraded\` and \`EtcdCritical\` fire if problems persist but none of their alerts does, for example because
-the diagnosis keeps changing. \`EtcdMembersDown\`, \`EtcdUnavailable\` and \`EtcdSplitBrain\` cover what no member can report.`,
+the diagnosis keeps changing. \`EtcdMembersDown\`, \`EtcdUnavailable\` and \`EtcdSplitBrain\` cover what no member can report.
+\`EtcdTargetsMissing\` and \`EtcdMembersNotScraped\` report [gaps in what Prometheus scrapes](../guides/monitoring.md#several-clusters).`,
     "## Thresholds",
     thresholdList(),
   ];

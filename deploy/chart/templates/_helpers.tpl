@@ -58,7 +58,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | 
 {{- concat $names (.Values.tls.extraDnsNames | default list) | toYaml }}
 {{- end }}
 
-{{/* The Prometheus job. It is unique per cluster, and contains "etcd" as the dashboard requires. */}}
+{{/* The Prometheus job. It is unique per cluster, and contains "etcd" so that the alerts cover a member that has never started. */}}
 {{- define "quorate.job" -}}
 etcd/{{ .Release.Namespace }}/{{ include "quorate.fullname" . }}
 {{- end }}

@@ -24,7 +24,7 @@ spec:
 {{- $rules := .Files.Get "alerts.yml" | fromYaml }}
 {{- range $rules.groups }}
 {{- range .rules }}
-{{- $_ := set . "expr" (printf "(\n%s\n) and on (job) up{job=%q}" (trim .expr) $job) }}
+{{- $_ := set . "expr" (printf "(\n%s\n) and on (job) label_replace(vector(1), \"job\", %q, \"\", \"\")" (trim .expr) $job) }}
 {{- with .annotations }}
 {{- $_ := set . "runbook_url" (print $.Values.monitoring.runbookBaseUrl .runbook_url) }}
 {{- end }}

@@ -1,7 +1,7 @@
 // Renders the Helm chart with `helm template`. chart-lifecycle.test.ts and test/e2e/deploy.ts
 // install it on Kubernetes.
 //
-// @nightly because it needs Helm, which it installs with micromamba.
+// @nightly because it needs Helm, which it installs with micromamba, and promtool.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
@@ -87,6 +87,26 @@ test("as a dependency, the chart accepts the parent's keys and prefixes every na
     assert.notEqual(ofKind(manifests, "PrometheusRule")[0].spec.groups.length, 0);
   }
   assert.deepEqual(template(parent, { etcd: { enabled: false } }), []);
+});
+
+test("the rules alert for their own release only, even after its targets disappear", (t) => {
+  const manifests = render({ ...PLAINTEXT, monitoring: { enabled: true } });
+  const job = ofKind(manifests, "ServiceMonitor")[0].spec.endpoints[0].relabelings[0].replacement;
+  const series = [job, "etcd/other/etcd"].flatMap((name) => [
+    { series: `up{job="${name}", namespace="ns", pod="p0"}`, values: "1x5 stale" },
+    { series: `quorate_caught_up{job="${name}", namespace="ns", pod="p0"}`, values: "0x5 stale" },
+  ]);
+  const check = (time: string, alert: string) => ({
+    expr: 'count without (severity, alertstate) (ALERTS{alertstate="firing"})',
+    eval_time: time,
+    exp_samples: [{ labels: `{alertname="${alert}", job="${job}", namespace="ns"}`, value: 1 }],
+  });
+  const checks = [check("3m", "EtcdUnavailable"), check("15m", "EtcdTargetsMissing")];
+  const tests = [{ interval: "1m", input_series: series, promql_expr_test: checks }];
+  const cwd = temporaryDirectory("rules", t);
+  writeFileSync(join(cwd, "rules.yml"), stringify(ofKind(manifests, "PrometheusRule")[0].spec));
+  writeFileSync(join(cwd, "test.yml"), stringify({ rule_files: ["rules.yml"], tests }));
+  execFileSync("promtool", ["test", "rules", "test.yml"], { cwd, stdio: "pipe" });
 });
 
 test("with only an image, the chart generates immutable certificates for mutual TLS", () => {

@@ -110,11 +110,7 @@ test("a typo stops a rolling change, and a member is moved and removed", async (
 });
 
 /** Metrics that a new and healthy cluster does not have. */
-const ABSENT_METRICS = [
-  "quorate_auto_maintenance_actions_total",
-  "quorate_problems",
-  "quorate_resource_exhaustion_seconds",
-];
+const ABSENT_METRICS = ["quorate_problems", "quorate_resource_exhaustion_seconds"];
 
 test("the metrics in the monitoring guide, the alerts and the dashboard exist", async (t) => {
   const hosts = hostsFor(t);
@@ -123,7 +119,8 @@ test("the metrics in the monitoring guide, the alerts and the dashboard exist", 
     ETCD_BACKUP_INTERVAL: "1s",
     ETCD_AUDIT_LOG: "/var/lib/etcd/audit",
   });
-  assert.match(await hosts.runGuide("monitoring"), /etcd_server_has_leader 1/);
+  assert.match(await hosts.runGuideSection("monitoring", "HTTP endpoints"), /_has_leader 1/);
+  await hosts.runGuideSection("monitoring", "In scripts");
   const read = (...path: string[]): string => readFileSync(join(findRoot(), ...path), "utf8");
   const rules = read("deploy", "alerts.yml");
   const page = read("docs", "guides", "monitoring.md");
@@ -133,7 +130,7 @@ test("the metrics in the monitoring guide, the alerts and the dashboard exist", 
     "for at in 1 2 3; do curl -fsS http://10.0.0.1$at:2379/metrics; done",
   );
   const texts = `${rules}${page}${read("deploy", "dashboard.json")}`;
-  const names = texts.match(/\b(?:etcd|quorate|process)_[a-z_]+[a-z]\b/g)!;
+  const names = texts.match(/(?<![\w:])(?:etcd|quorate|process)_[a-z_]+[a-z]\b/g)!;
   const absent = [...new Set(names.map((name) => name.replace(/_bucket$/, "")))].filter(
     (name) => !metrics.includes(`\n# TYPE ${name} `),
   );
