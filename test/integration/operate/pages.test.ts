@@ -109,8 +109,13 @@ test("a typo stops a rolling change, and a member is moved and removed", async (
   assert.doesNotMatch(await hosts.run("n1", "etcdctl member list"), /n3/);
 });
 
-/** Metrics that a new and healthy cluster does not have. */
-const ABSENT_METRICS = ["quorate_problems", "quorate_resource_exhaustion_seconds"];
+/** Metrics that a new and healthy cluster without TLS or continuous backup does not have. */
+const ABSENT_METRICS = [
+  "quorate_backup_continuous_age_seconds",
+  "quorate_certificate_expiry_timestamp_seconds",
+  "quorate_problems",
+  "quorate_resource_exhaustion_seconds",
+];
 
 test("the metrics in the monitoring guide, the alerts and the dashboard exist", async (t) => {
   const hosts = hostsFor(t);
