@@ -134,7 +134,8 @@ export function buildExecutable(bundleDir: string): string {
     disableExperimentalSEAWarning: true,
     // SIGUSR1 opens the debugger until our handler is installed, so give it an unbindable address.
     // Without --use-openssl-ca, loading node:tls parses all built-in root certificates.
-    execArgv: ["--inspect-port=192.0.2.1:9229", "--use-openssl-ca"],
+    // Node.js does not start if it cannot use the host's openssl.cnf, which etcd never reads.
+    execArgv: ["--inspect-port=192.0.2.1:9229", "--use-openssl-ca", "--openssl-config=/dev/null"],
     // Ignore NODE_OPTIONS, which is meant for other applications.
     execArgvExtension: "none",
     assets: {
@@ -184,7 +185,10 @@ function checkExecutable(executable: string, bundleDir: string): void {
   if (readFileSync(executable).includes(bundleDir)) {
     throw new Error("the executable contains the path of this checkout");
   }
-  // Node.js would fail to find this module if it read the variable.
-  const env = { NODE_OPTIONS: "--require=./must-not-be-loaded.js" };
+  // Node.js would fail to start if it used either variable, because it cannot load these files.
+  const env = {
+    NODE_OPTIONS: "--require=./must-not-be-loaded.js",
+    OPENSSL_CONF: join(bundleDir, "sea.json"),
+  };
   execFileSync(executable, ["--version"], { env });
 }

@@ -65,6 +65,18 @@ test("the member explains what to do when executable memory is denied", async ()
   assert.match(String(jitless.stdout), /^etcd Version: /);
 });
 
+test("the binaries do not read OpenSSL's configuration", () => {
+  const file = join(root, "openssl.cnf");
+  writeFileSync(file, "[unused]\nname = $ENV::NOT_SET_ANYWHERE\n");
+  const env = { ...process.env, OPENSSL_CONF: file, INVOCATION_ID: "1" };
+  assert.notEqual(spawnSync(process.execPath, ["-e", "0"], { env }).status, 0);
+  for (const name of ["etcd", "etcdctl", "etcdutl"] as const) {
+    const args = [name === "etcd" ? "--version" : "version"];
+    const { status, stderr } = spawnSync(programPath(name), args, { env, encoding: "utf8" });
+    assert.deepEqual([status, stderr], [0, ""], name);
+  }
+});
+
 test("the binaries report an unsupported Node.js version in one line", () => {
   const hook = join(root, "older.cjs");
   writeFileSync(hook, "process.getBuiltinModule = undefined;");
