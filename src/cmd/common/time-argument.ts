@@ -1,25 +1,39 @@
-// Times and durations as people type them, for Quorate's own flags. etcd's flags keep Go's syntax.
+// Times as people type them or paste them from `date`, a log or a backup's name. A spelling with
+// more than one meaning, such as 01/02/2026 or another region's "CST", is rejected. That is why we
+// give Luxon a list of formats: parsers of natural language guess.
 //
 // A time without an offset is local. The zone of the host can differ from the one that the operator
 // has in mind, so a command prints `PastTime.explanation` before it acts.
 
+import { DateTime, FixedOffsetZone, IANAZone, type Zone } from "luxon";
 import { shortDurationText } from "../../base/duration-text.ts";
 import { ParseError, quote } from "../../cli/go-text.ts";
 import { parseTypedDuration } from "../../cli/typed-duration.ts";
-import { isoTime, unixMsOfIso } from "../../io/system-clock.ts";
 import { badArguments } from "./exit.ts";
+import { localZone } from "./local-zone.ts";
 
-const MINUTE_MS = 60_000;
-const DAY_MS = 86_400_000;
+/** Splits a time at its time of day. `date` puts the year after the zone, and git before it. */
+const PARTS =
+  /^(?<date>.*?)(?:^|T| )(?<clock>\d\d?:\d\d(?::\d\d(?:[.,]\d+)?)?)(?: ?(?<half>[AP]M)\b)?(?<year> \d{4})? ?(?<zone>.*?)(?<lastYear> \d{4})?$/i;
+/** ISO 8601's basic format, as in the name of a backup. */
+const COMPACT = /^(\d{4})(\d\d)(\d\d)T(\d\d)(\d\d)(\d\d)/i;
+const UNIX_SECONDS = /^@(\d{1,11}(\.\d+)?)$/;
+/** A zone's name may follow an offset, as in Go's "+0100 CET". */
+const OFFSET =
+  /^(?:Z|UTC|GMT|(?:UTC|GMT)?([+-](?:[01]?\d|2[0-3]))(?::?([0-5]\d))?(?: \S+| \(.*\))?)$/i;
 
-/** A zone's name may follow an offset, as in Go's "+0100 CET". Alone, a name can be ambiguous. */
-const TIMESTAMP = new RegExp(
-  String.raw`^(?<date>\d{4}-\d\d-\d\d)?(?:(?:^|T|\s+)(?<hour>\d\d?):(?<minute>\d\d)` +
-    String.raw`(?::(?<second>\d\d)(?:[.,](?<fraction>\d+))?)?\s*` +
-    String.raw`(?<zone>Z|UTC|GMT|(?<sign>[+-])(?<hours>[01]\d|2[0-3])(?::?(?<minutes>[0-5]\d))?` +
-    String.raw`(?:\s+[A-Z]{3,5})?)?)?$`,
-  "i",
-);
+/** Each may begin with a weekday, which must be correct. */
+const DATE_FORMATS = [
+  "yyyy-M-d",
+  "yyyy/M/d",
+  "d MMM yyyy",
+  "MMM d yyyy",
+  "d MMMM yyyy",
+  "MMMM d yyyy",
+].flatMap((format) => [format, `EEE ${format}`]);
+const WALL_CLOCK = "yyyy-MM-dd HH:mm:ss";
+/** The host's locale must not change the names of months, or the digits. */
+const ENGLISH = { locale: "en-US", numberingSystem: "latn", outputCalendar: "gregory" } as const;
 
 /** Completes the help text of a flag that `parseTimeArgument` reads. */
 export const PAST_TIME_HELP =
@@ -36,76 +50,112 @@ export interface PastTime {
 
 /** Parses a timestamp, a time of today, or a duration before `nowMs`. @throws Exit */
 export function parseTimeArgument(text: string, nowMs: number): PastTime {
-  const trimmed = text.trim();
-  const fields = trimmed === "" ? undefined : TIMESTAMP.exec(trimmed)?.groups;
+  const spaced = text.trim().replace(/,?\s+/g, " ");
+  const ageMs = ageMsOf(spaced);
+  const local = localZone();
+  let unixMs: number;
   try {
-    const unixMs = fields ? timestampMs(fields, nowMs) : Math.floor(nowMs - ageMs(trimmed));
-    const age = unixMs > nowMs ? "in the future" : `${shortDurationText(nowMs - unixMs)} ago`;
-    const utc = `${wallClockText(unixMs).replace(" ", "T")}Z`;
-    const explanation = `${quote(text)} means ${localText(unixMs)} local time (${utc}), ${age}.`;
-    return { unixMs, isDuration: fields === undefined, explanation };
+    unixMs = Math.floor(ageMs === undefined ? timestampMs(spaced, nowMs, local) : nowMs - ageMs);
   } catch (error) {
     if (!(error instanceof ParseError)) throw error;
     throw badArguments(`invalid time ${quote(text)}: ${error.message}`);
   }
+  const utc = timeIn("utc", unixMs).toFormat("yyyy-MM-dd'T'HH:mm:ss'Z'");
+  const meaning = local ? `${offsetTimeText(timeIn(local, unixMs))} local time (${utc})` : utc;
+  const age = unixMs > nowMs ? "in the future" : `${shortDurationText(nowMs - unixMs)} ago`;
+  const explanation = `${quote(text)} means ${meaning}, ${age}.`;
+  return { unixMs, isDuration: ageMs !== undefined, explanation };
 }
 
-function ageMs(text: string): number {
+/** Returns undefined unless the text is "10m", "10 minutes ago", or journalctl's "-10m". */
+function ageMsOf(text: string): number | undefined {
   try {
-    return parseTypedDuration(text.replace(/\s+ago$/, "")) / 1e6;
+    return parseTypedDuration(text.replace(/^-| ago$/gi, "")) / 1e6;
   } catch {
-    throw new ParseError(`expected ${PAST_TIME_HELP} such as +01:00`);
+    return undefined;
   }
 }
 
 /** @throws ParseError */
-function timestampMs(fields: Readonly<Record<string, string | undefined>>, nowMs: number): number {
-  const { hour = "0", minute = "00", second = "00", fraction = "" } = fields;
-  const { zone, sign, hours = "0", minutes = "0" } = fields;
-  const offsetMs = (sign === "-" ? -1 : 1) * (60 * Number(hours) + Number(minutes)) * MINUTE_MS;
-  const today = isoTime(nowMs + (zone === undefined ? localOffsetMs(nowMs) : offsetMs));
-  const date = fields["date"] ?? today.slice(0, 10);
-  const millisecond = fraction.padEnd(3, "0").slice(0, 3);
-  const iso = `${date}T${hour.padStart(2, "0")}:${minute}:${second}.${millisecond}Z`;
-  const wallClockMs = unixMsOfIso(iso);
-  // V8 reads February 30 as a day in March.
-  if (Number.isNaN(wallClockMs) || isoTime(wallClockMs) !== iso) {
+function timestampMs(text: string, nowMs: number, local: Zone | undefined): number {
+  const [, seconds] = UNIX_SECONDS.exec(text) ?? [];
+  if (seconds !== undefined) return Math.round(1000 * Number(seconds));
+  const parts = PARTS.exec(text.replace(COMPACT, "$1-$2-$3 $4:$5:$6"))?.groups;
+  const { date = text, clock = "0:00", half, year = "", lastYear = "" } = parts ?? {};
+  const zoneText = parts?.["zone"] ?? "";
+  const givenZone = zoneOf(zoneText);
+  const zone = givenZone ?? local;
+  const today = timeIn(zone ?? "utc", nowMs);
+  const day = parts === undefined ? date : withYear(date + year + lastYear, today);
+  const wallClock = wallClockOf(day, clock, half);
+  if (zone === undefined) {
+    const name = quote(process.env["TZ"] ?? "");
+    throw new ParseError(
+      `TZ=${name} is not a known time zone; correct it, or add an offset such as +01:00`,
+    );
+  }
+  return resolve(wallClock, zone, givenZone === undefined ? zoneText : "").toMillis();
+}
+
+/** Returns the zone of an offset, or of a name such as "Europe/Berlin". */
+function zoneOf(text: string): Zone | undefined {
+  if (text.includes("/") && IANAZone.isValidZone(text)) return IANAZone.create(text);
+  const [match, hours = "+0", minutes = "00"] = OFFSET.exec(text) ?? [];
+  return match === undefined ? undefined : FixedOffsetZone.parseSpecifier(`UTC${hours}:${minutes}`);
+}
+
+/** Completes a date that is missing, is a word, or has no year, as in syslog's "Jan 31". */
+function withYear(date: string, today: DateTime): string {
+  if (/^(today)?$/i.test(date)) return today.toFormat("yyyy-M-d");
+  if (/^yesterday$/i.test(date)) return today.minus({ days: 1 }).toFormat("yyyy-M-d");
+  return /\d{4}/.test(date) ? date : `${date} ${today.year}`;
+}
+
+/** Returns the instant at which a clock in UTC shows this date and time. @throws ParseError */
+function wallClockOf(date: string, clock: string, half: string | undefined): DateTime {
+  const [hour, minute, second = "00", fraction = "0"] = clock.split(/\D/);
+  const text = `${date} ${hour}:${minute}:${second}.${fraction} ${half ?? ""}`.trim();
+  const clockFormat = half === undefined ? "H:mm:ss.u" : "h:mm:ss.u a";
+  for (const format of DATE_FORMATS) {
+    const time = DateTime.fromFormat(text, `${format} ${clockFormat}`, { ...ENGLISH, zone: "utc" });
+    if (time.invalidReason === "unparsable") continue;
+    // Luxon reads "13:05 AM" as 13:05.
+    if (time.isValid && (half === undefined || Number(hour) <= 12)) return time;
     throw new ParseError("there is no such date or time of day");
   }
-  return zone === undefined ? unixMsOfLocal(wallClockMs) : wallClockMs - offsetMs;
+  if (/^\d\d?[-./]\d\d?[-./]\d/.test(date))
+    throw new ParseError("the order of day and month is unclear; write the date as 2026-01-31");
+  throw new ParseError(`expected ${PAST_TIME_HELP} such as +01:00`);
 }
 
 /**
- * Returns the instant at which local clocks show what a clock in UTC shows at `wallClockMs`. `Date`
- * cannot do this, because it silently picks an instant if there are two or none.
+ * Returns the one instant at which the clocks of `zone` show `wallClock`. An `abbreviation` must be
+ * what the zone is called then, because the same letters stand for other offsets elsewhere.
  * @throws ParseError
  */
-function unixMsOfLocal(wallClockMs: number): number {
-  const offsets = [...new Set([-DAY_MS, DAY_MS].map((ms) => localOffsetMs(wallClockMs + ms)))];
-  const valid = offsets.filter((offsetMs) => localOffsetMs(wallClockMs - offsetMs) === offsetMs);
-  if (valid.length === 1) return wallClockMs - valid[0]!;
-  const problem =
-    valid.length === 0
-      ? "this local time does not exist, because the clocks were set forward"
-      : "this local time is ambiguous, because the clocks were set back";
-  const choices = offsets.map((ms) => `"${wallClockText(wallClockMs)} ${offsetText(ms)}"`);
-  throw new ParseError(`${problem}; give ${choices.join(" or ")}`);
+function resolve(wallClock: DateTime, zone: Zone, abbreviation: string): DateTime {
+  const nearest = wallClock.setZone(zone, { keepLocalTime: true });
+  if (nearest.toFormat(WALL_CLOCK) !== wallClock.toFormat(WALL_CLOCK)) {
+    throw new ParseError(
+      "this local time does not exist, because the clocks were set forward; add an offset such as +01:00",
+    );
+  }
+  const times = nearest
+    .getPossibleOffsets()
+    .filter((time) => abbreviation === "" || time.offsetNameShort === abbreviation.toUpperCase());
+  if (times.length === 1) return times[0]!;
+  const choices = times.map((time) => quote(offsetTimeText(time))).join(" or ");
+  throw new ParseError(
+    times.length === 0
+      ? `${quote(abbreviation)} is not this host's time zone at that time; replace it with an offset such as +01:00`
+      : `this local time is ambiguous, because the clocks were set back; give ${choices}`,
+  );
 }
 
-/** Positive east of Greenwich. */
-function localOffsetMs(unixMs: number): number {
-  return -Math.round(new Date(unixMs).getTimezoneOffset() * MINUTE_MS);
+function timeIn(zone: Zone | "utc", unixMs: number): DateTime {
+  return DateTime.fromMillis(unixMs, { ...ENGLISH, zone });
 }
 
-function localText(unixMs: number): string {
-  const offsetMs = localOffsetMs(unixMs);
-  return `${wallClockText(unixMs + offsetMs)} ${offsetText(offsetMs)}`;
-}
-
-function wallClockText(wallClockMs: number): string {
-  return isoTime(wallClockMs).slice(0, 19).replace("T", " ");
-}
-
-function offsetText(offsetMs: number): string {
-  return (offsetMs < 0 ? "-" : "+") + isoTime(Math.abs(offsetMs)).slice(11, 16);
+function offsetTimeText(time: DateTime): string {
+  return time.toFormat(`${WALL_CLOCK} ZZ`);
 }
