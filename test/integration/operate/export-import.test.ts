@@ -71,7 +71,7 @@ test("an export has the keys of one revision, and a failed one keeps the old fil
   const onOpen = afterCalls(() => Promise.all([put("/a/1", "new"), put("/a/2", "new")]));
   const { out } = await etcdctl(`export /a/ ${path} -w json`, { onOpen });
   assert.deepEqual(JSON.parse(out), { revision, keys: 1, leasedKeys: 0 });
-  const expected = `{"format":"quorate-export","version":1,"prefix":"/a/","revision":${revision}}
+  const expected = `{"format":"quorate-export","version":1,"encoding":"✓ UTF-8","prefix":"/a/","revision":${revision}}
 {"key":"/a/1","value":"old"}
 {"end":true,"keys":1}
 `;

@@ -1,13 +1,14 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { gzipSync } from "node:zlib";
 import { latin1, latin1Bytes } from "../../../../base/latin1.ts";
-import { fileLines } from "../../../../cli/file-text.ts";
 import { bytes } from "../../../../client/rpc/bytes.ts";
 import { toBytes } from "../../../common/console.ts";
 import { endLine, headerLine, keyLines, parseExport } from "./export-format.ts";
 
+/** As written before exports had the field "encoding". */
 const HEADER = '{"format":"quorate-export","version":1,"prefix":"/a/","revision":7}\n';
-const FILE = `${HEADER}{"key":"/a/é","value":"x\\r\\n\\ufeff"}
+const FILE = `${HEADER.replace('"prefix', '"encoding":"✓ UTF-8",$&')}{"key":"/a/é","value":"x\\r\\n\\ufeff"}
 {"keyBase64":"L2Ev/w==","valueBase64":"AA==","lease":"00000000000000ff"}
 {"end":true,"keys":2}
 `;
@@ -20,7 +21,7 @@ async function keysOf(file: string | Uint8Array): Promise<string[]> {
     for (let at = 0; at < all.length; at += 3) yield all.subarray(at, at + 3);
   }
   const keys: string[] = [];
-  for await (const line of parseExport(fileLines(chunks()))) {
+  for await (const line of parseExport(chunks())) {
     if (line.kind === "key") keys.push(`${latin1(line.key)}=${latin1(line.value)}@${line.lease}`);
   }
   return keys;
@@ -52,6 +53,10 @@ test("a file gives the same keys however an editor has saved it", async () => {
   for (const file of [
     FILE,
     FILE.trimEnd(),
+    FILE.replace(/.*\n/, HEADER),
+    FILE.replace("✓", "\\u2713"),
+    // The rest of this file arrives after the part that is held back.
+    FILE.replace("\n", "\n".repeat(5000)),
     FILE.replaceAll("\n", "\r\n"),
     FILE.replaceAll("\n", "\r"),
     `\n${FILE.replaceAll("\n", " \n\t\n\n")}`,
@@ -88,6 +93,39 @@ test("a malformed line is rejected with its number and the reason", async () => 
     await assert.rejects(keysOf(file), new RegExp(`line 3: .*${reason.source}`));
   }
   await assert.rejects(keysOf(FILE + FILE), /line 5: text follows/);
-  await assert.rejects(keysOf(FILE.slice(HEADER.length)), /line 1: expected the first line/);
+  await assert.rejects(keysOf(FILE.replace(/.*\n/, "")), /line 1: expected the first line/);
   await assert.rejects(keysOf(FILE.replace(":1,", ":2,")), /line 1: .*only files with "version":1/);
+});
+
+test("a file that has passed through a code page is rejected", async () => {
+  const labels = ["ibm866", "windows-1251", "windows-1252", "shift_jis", "gbk"];
+  const decoded = labels.map((label) => new TextDecoder(label).decode(Buffer.from(FILE)));
+  for (const text of [...decoded, FILE.replace(/[✓é]/g, "?")]) {
+    const saved = Buffer.from(`\ufeff${text}`, "utf16le");
+    await assert.rejects(keysOf(saved), /line 1: the file has been converted to another/, text);
+  }
+});
+
+test("the error names the kind of a file that is not an export", async () => {
+  const objects = FILE.trimEnd()
+    .split("\n")
+    .map((line) => JSON.parse(line));
+  const indented = (value: unknown): string => JSON.stringify(value, null, 2);
+  const get = { header: { revision: 7 }, kvs: [] };
+  for (const [file, reason] of [
+    [objects.map(indented).join("\n"), /indented.*jq -c \. /],
+    [indented(objects), /JSON array/],
+    [FILE.replaceAll("\n", " "), /lost its line breaks/],
+    [`Last login: today\n${FILE}`, /other text precedes/],
+    [indented([{ key: "a", flags: 0, value: "" }]), /consul kv export/],
+    [JSON.stringify(get), /get -w json/],
+    [indented(get), /get -w json/],
+    ["/a/b\nvalue\n", /not an export/],
+    [gzipSync(FILE), /compressed.*gunzip/],
+    [Buffer.from(`${"00".repeat(16)}edda0ced02000000`, "hex"), /a snapshot/],
+    ["age-encryption.org/v1\n", /encrypted/],
+    [Buffer.from(FILE, "utf16le"), /UTF-16 without/],
+  ] as const) {
+    await assert.rejects(keysOf(file), reason);
+  }
 });

@@ -1,6 +1,6 @@
 // The file that `etcdctl export` writes and `etcdctl import` reads, in JSON Lines:
 //
-//   {"format":"quorate-export","version":1,"prefix":"/shop/","revision":4711}
+//   {"format":"quorate-export","version":1,"encoding":"✓ UTF-8","prefix":"/shop/","revision":4711}
 //   {"key":"/shop/name","value":"Corner Shop"}
 //   {"key":"/shop/logo","valueBase64":"iVBORw0KGgo=","lease":"694d77aa9e38260f"}
 //   {"end":true,"keys":2}
@@ -11,14 +11,31 @@
 
 import { bytesOf, validText } from "../../../../base/byte-text.ts";
 import { latin1 } from "../../../../base/latin1.ts";
+import { fileLines } from "../../../../cli/file-text.ts";
 import { quote } from "../../../../cli/go-text.ts";
 import { encodeBase64 } from "../../../../wire/json/base64.ts";
 import type { Formatter } from "../../../common/console.ts";
 import type { OutputWriter } from "../../../common/output-writer.ts";
 import { lazily, leaseIdText } from "../../../common/printers.ts";
+import { foreignFileProblem } from "./foreign-file.ts";
 
 const FORMAT = "quorate-export";
 const VERSION = 1;
+
+/**
+ * Reveals that a file has passed through another encoding, as it does when PowerShell 5.1 redirects
+ * output. Such a file is valid Unicode again, but "ü" has become "├╝" or "?". No legacy code page
+ * has the check mark, and the letters after it keep a two-byte code page from swallowing the quote.
+ * The field is optional, because older exports and files from scripts lack it.
+ */
+const ENCODING_MARKER = "✓ UTF-8";
+
+const GARBLED =
+  "the file has been converted to another encoding, which garbles all text outside ASCII, as " +
+  `PowerShell's ">" and "|" do; run "etcdctl export PREFIX FILE" again, and copy that file`;
+
+/** How much of a rejected file is examined to say what it is. */
+const HEAD_BYTES = 4096;
 
 /**
  * Text with these characters is written in base64. Controls mean binary data. U+FFFD is what a
@@ -47,7 +64,7 @@ export type ExportLine =
 
 export function headerLine({ prefix, revision }: ExportHeader): Formatter {
   return (out) => {
-    out.ascii(`{"format":"${FORMAT}","version":${VERSION},`);
+    out.text(`{"format":"${FORMAT}","version":${VERSION},"encoding":"${ENCODING_MARKER}",`);
     writeBytesField(out, "prefix", prefix);
     out.ascii(revision === undefined ? "}\n" : `,"revision":${revision}}\n`);
     return [];
@@ -114,13 +131,25 @@ type Fields = Readonly<Record<string, unknown>>;
 
 /**
  * Yields one header, the keys, and one end. Every key is under the header's prefix.
- * @throws LineError
+ * @throws LineError, or Error if the file is not an export
  */
-export async function* parseExport(lines: AsyncIterable<string>): AsyncGenerator<ExportLine> {
+export async function* parseExport(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<ExportLine> {
+  let head = Buffer.alloc(0);
+  /** Holds the first chunks back, because a pipe may deliver them a few bytes at a time. */
+  async function* afterHead(): AsyncGenerator<Uint8Array> {
+    for await (const chunk of chunks) {
+      if (head.length >= HEAD_BYTES) yield chunk;
+      else {
+        head = Buffer.concat([head, chunk]);
+        if (head.length >= HEAD_BYTES) yield head;
+      }
+    }
+    if (head.length < HEAD_BYTES) yield head;
+  }
   let lineNumber = 0;
   let prefix: Uint8Array | undefined;
   let isEnded = false;
-  for await (const line of lines) {
+  for await (const line of fileLines(afterHead())) {
     lineNumber++;
     if (line.trim() === "") continue;
     let parsed: ExportLine;
@@ -132,7 +161,9 @@ export async function* parseExport(lines: AsyncIterable<string>): AsyncGenerator
       else if ("end" in fields) parsed = { kind: "end", keyCount: parseEnd(fields) };
       else parsed = { kind: "key", lineNumber, ...parseKey(fields, prefix) };
     } catch (error) {
-      throw error instanceof FieldError ? new LineError(lineNumber, error.message) : error;
+      if (!(error instanceof FieldError)) throw error;
+      const problem = prefix === undefined && foreignFileProblem(head.subarray(0, HEAD_BYTES));
+      throw problem ? new Error(problem) : new LineError(lineNumber, error.message);
     }
     if (parsed.kind === "header") prefix = parsed.prefix;
     isEnded = parsed.kind === "end";
@@ -147,6 +178,7 @@ export async function* parseExport(lines: AsyncIterable<string>): AsyncGenerator
 
 function parseObject(line: string): Fields {
   if (line.includes("\ufffd")) {
+    if (/"encoding":"[^"]*\ufffd[^"]*UTF-8"/.test(line)) throw new FieldError(GARBLED);
     throw new FieldError("invalid UTF-8; save the file as UTF-8, and write U+FFFD as \\ufffd");
   }
   let parsed: unknown;
@@ -167,7 +199,8 @@ function parseHeader(fields: Fields): ExportHeader {
   if (fields["version"] !== VERSION) {
     throw new FieldError(`this etcdctl reads only files with "version":${VERSION}`);
   }
-  checkNames(fields, ["format", "version", "prefix", "prefixBase64", "revision"]);
+  if ((fields["encoding"] ?? ENCODING_MARKER) !== ENCODING_MARKER) throw new FieldError(GARBLED);
+  checkNames(fields, ["format", "version", "encoding", "prefix", "prefixBase64", "revision"]);
   return { prefix: readBytes(fields, "prefix"), revision: readCount(fields, "revision") };
 }
 

@@ -5,7 +5,6 @@ import { bytesOf } from "../../../../base/byte-text.ts";
 import { countOf, numberText } from "../../../../base/english.ts";
 import { FileError } from "../../../../base/file-error.ts";
 import type { CommandBody } from "../../../../cli/command.ts";
-import { fileLines } from "../../../../cli/file-text.ts";
 import { quote } from "../../../../cli/go-text.ts";
 import { missedCount } from "../../../../client/key-report.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
@@ -40,7 +39,7 @@ interface ImportRequest {
 async function runImport(session: CtlSession, job: Import, request: ImportRequest): Promise<void> {
   const print = (text: string): void => printText(session, text);
   const store = await openStore(session);
-  const lines = parseExport(fileLines(chunksOf(session.console, request.path)));
+  const lines = parseExport(chunksOf(session.console, request.path));
   const file = await withProgress(session, "read", 0, (update) => job.read(lines, update));
   print(fileSummaryText(file));
   const plan = await withProgress(session, "compared", file.keyCount, (update) =>
