@@ -2,6 +2,8 @@
 // `write /data/member/wal/0.wal: no space left on device`. Node's own errors lack the path when the
 // operation used a file descriptor, as most of ours do.
 
+import { hasInvalidBytes } from "./byte-text.ts";
+
 const REASONS: Readonly<Record<string, string>> = {
   ENOENT: "no such file or directory",
   EACCES: "permission denied",
@@ -61,6 +63,9 @@ export function isDiskFullError(error: unknown): boolean {
 
 /** Formats an error: `open x.db: no such file or directory` */
 export function fileErrorText(operation: string, path: string, error: unknown): string {
+  // The file may well exist, but Node.js has asked for another name.
+  if (errorCode(error) === "ENOENT" && hasInvalidBytes(path))
+    return `${operation} ${path}: the path is not valid UTF-8`;
   return `${operation} ${path}: ${systemErrorText(error) ?? (error as Error).message}`;
 }
 

@@ -1,5 +1,7 @@
 import { readFileSync } from "node:fs";
-import { byteText } from "../base/byte-text.ts";
+import { byteText, hasInvalidBytes } from "../base/byte-text.ts";
+import { quote } from "./go-text.ts";
+import { redactSecrets } from "./redact.ts";
 
 const REPLACEMENT_CHARACTER = "\ufffd";
 
@@ -17,4 +19,10 @@ export function recoverNonUtf8Arguments(): void {
   } catch {
     // The file exists only on Linux.
   }
+}
+
+/** For a program whose arguments are paths and names, which would be replaced by other ones. */
+export function invalidArgumentProblem(args: readonly string[]): string | undefined {
+  const word = redactSecrets(args)[args.findIndex(hasInvalidBytes)];
+  return word === undefined ? undefined : `the argument ${quote(word)} is not valid UTF-8`;
 }

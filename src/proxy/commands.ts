@@ -6,6 +6,7 @@ import { terminalText } from "../base/printable.ts";
 import type { Command, CommandBody } from "../cli/command.ts";
 import { execute } from "../cli/execute.ts";
 import type { FlagSet } from "../cli/flag-set.ts";
+import { invalidArgumentProblem } from "../cli/raw-arguments.ts";
 import { checkTls } from "../daemon/config/check-config.ts";
 import type { ProcessLogger } from "../daemon/telemetry/logger.ts";
 import { processInfo } from "../daemon/telemetry/process-info.ts";
@@ -409,6 +410,8 @@ export async function runProxy(args: readonly string[], deps: ProxyDeps): Promis
     err: (text: string) => void process.stderr.write(terminalText(text)),
   };
   try {
+    const problem = invalidArgumentProblem(args);
+    if (problem !== undefined) throw new Error(problem);
     return await execute(proxyCommands, args, streams, () => deps);
   } catch (error) {
     streams.err(`${(error as Error).message}\n`);

@@ -11,9 +11,11 @@ import {
   unlinkSync,
   write,
 } from "node:fs";
+import { hasInvalidBytes } from "../../base/byte-text.ts";
 import { fileErrorText } from "../../base/file-error.ts";
+import { quote } from "../../cli/go-text.ts";
 import { removeQuietly } from "../../io/io.ts";
-import { Exit, ExitCode } from "./exit.ts";
+import { badArguments, Exit, ExitCode } from "./exit.ts";
 
 /** The file name that means standard output. */
 export const STDOUT = "-";
@@ -35,6 +37,7 @@ export class OutputFile {
 
   /** For a named pipe, this waits until it has a reader. @throws Exit */
   static async open(path: string): Promise<OutputFile> {
+    if (hasInvalidBytes(path)) throw badArguments(`the path ${quote(path)} is not valid UTF-8`);
     // If standard output is a file, the rename would replace the link in /dev.
     if (path === STDOUT || path === "/dev/stdout") return new OutputFile(path, undefined, 1);
     if (isPipeOrDevice(path)) return new OutputFile(path, undefined, await open(path, "w"));

@@ -14,6 +14,7 @@ import {
 } from "node:fs";
 import { userInfo } from "node:os";
 import { join, resolve } from "node:path";
+import { hasInvalidBytes } from "../../base/byte-text.ts";
 import { loadLibc } from "../../io/libc.ts";
 import { NodeDisk } from "../../io/node-disk.ts";
 import { type DataDirOptions, memberPaths } from "../../storage/data-dir.ts";
@@ -34,7 +35,7 @@ export function asOwner(paths: DataDirOptions, command: Command): Promise<void> 
  * have the same owner.
  */
 export function findDirectoryOwner({ dataDir, walDir }: DataDirOptions): Stats | undefined {
-  const owner = existsSync(dataDir) ? ownerOf([resolve(dataDir)]) : undefined;
+  const owner = existsSync(dataDir) ? ownerOf([absolute(dataDir)]) : undefined;
   if (walDir === undefined) return owner;
   return existsSync(walDir) && statSync(walDir).uid === owner?.uid ? owner : undefined;
 }
@@ -46,9 +47,9 @@ export async function asUser(
   command: Command,
 ): Promise<void> {
   if (owner === undefined) return command(paths);
-  const [gid, groups, directory] = [process.getegid!(), process.getgroups!(), process.cwd()];
-  const dataDir = resolve(paths.dataDir);
-  const walDir = paths.walDir && resolve(paths.walDir);
+  const [gid, groups, directory] = [process.getegid!(), process.getgroups!(), absolute(".")];
+  const dataDir = absolute(paths.dataDir);
+  const walDir = paths.walDir && absolute(paths.walDir);
   // The user may be unable to read this installation, so load the addon for file locks now.
   loadLibc();
   try {
@@ -118,8 +119,8 @@ function findDeniedIn(directory: string, pattern: RegExp): string | undefined {
 
 /** Returns the owner of `member/`, or undefined if there is no data. See `ownerOf`. */
 function findOwner({ dataDir }: DataDirOptions): Stats | undefined {
-  const member = resolve(dataDir, "member");
-  return existsSync(member) ? ownerOf([resolve(dataDir), member]) : undefined;
+  const member = join(absolute(dataDir), "member");
+  return existsSync(member) ? ownerOf([absolute(dataDir), member]) : undefined;
 }
 
 /**
@@ -156,4 +157,11 @@ function currentAccount(): { username: string; gid: number } | undefined {
     // A container's user has no account on the host.
     return undefined;
   }
+}
+
+/** @throws Exit if Node.js cannot represent the path, because of the working directory's name */
+function absolute(path: string): string {
+  const resolved = resolve(path);
+  if (!hasInvalidBytes(resolved)) return resolved;
+  throw new Exit(ExitCode.Error, `the path ${resolved} is not valid UTF-8`);
 }

@@ -5,6 +5,8 @@
 import * as fs from "node:fs";
 import { dirname, join, resolve } from "node:path";
 import { setImmediate } from "node:timers/promises";
+import { hasInvalidBytes } from "../../base/byte-text.ts";
+import { FileError } from "../../base/file-error.ts";
 import type { FileStore } from "./file-store.ts";
 
 const READ_BYTES = 1 << 20;
@@ -23,6 +25,7 @@ export function directoryFiles(root: string): FileStore {
           .sort()
           .slice(0, limit);
       } catch (error) {
+        if (hasInvalidBytes(root)) throw new FileError("open", root, error);
         if ((error as NodeJS.ErrnoException).code === "ENOENT") return [];
         throw error;
       }

@@ -2,7 +2,9 @@
 // search for those messages. Only the first error is reported.
 
 import { isIP } from "node:net";
+import { resolve } from "node:path";
 import { catchError } from "../../additions/backup/backup-store.ts";
+import { hasInvalidBytes } from "../../base/byte-text.ts";
 import { formatDuration } from "../../base/duration-text.ts";
 import { fileErrorText } from "../../base/file-error.ts";
 import type { Logger } from "../../base/log.ts";
@@ -27,6 +29,8 @@ const MIN_INTERVAL_NS = 1e9;
 /** A shorter duration in a file is probably a number of seconds. */
 const MIN_PLAUSIBLE_DURATION_NS = 1e6;
 
+const URL_SCHEME = /^\w+:\/\//;
+
 const UNIT_ADVICE = "a number in a configuration file counts as nanoseconds unless it has a unit";
 
 export const ADVERTISE_CLIENT_URLS_UNSET =
@@ -46,6 +50,7 @@ export function checkConfig(
     checkDurations(values, log) ??
     checkBackup(config, values) ??
     checkAuditLog(config) ??
+    checkRelativePaths(config) ??
     checkOtherSettings(config, log) ??
     checkTls(config.tls)
   );
@@ -67,6 +72,16 @@ function checkDurations(values: FlagValues, log: Logger): string | undefined {
     }
   }
   return undefined;
+}
+
+/** Checks the paths that the member makes absolute, which fails if the result is not UTF-8. */
+function checkRelativePaths({ backup, dataDir, tls, peerTls }: EtcdConfig): string | undefined {
+  const paths = [
+    ...(backup === undefined || URL_SCHEME.test(backup.directory) ? [] : [backup.directory]),
+    ...(tls.autoTls || peerTls.autoTls ? [dataDir] : []),
+  ];
+  const invalid = paths.map((path) => resolve(path)).find(hasInvalidBytes);
+  return invalid && `the path ${invalid} is not valid UTF-8`;
 }
 
 function checkAuditLog({ auditLogRotation }: EtcdConfig): string | undefined {
@@ -109,7 +124,7 @@ function checkBackup({ backup }: EtcdConfig, values: FlagValues): string | undef
   if (backup.ageRecipients?.some((recipient) => !AGE_RECIPIENT.test(recipient))) {
     return '--backup-age-recipients expects public keys ("age1…"), as printed by "age-keygen -y"';
   }
-  if (!/^\w+:\/\//.test(backup.directory)) return undefined;
+  if (!URL_SCHEME.test(backup.directory)) return undefined;
   const error = catchError(() => parseS3Location(backup.directory));
   return error === null ? undefined : `--backup-dir: ${error.message}`;
 }
