@@ -15,6 +15,7 @@ import { FEATURE_METRICS, featureWorkload } from "../analysis/feature-table.ts";
 import { type Bench, type Row, rowsFor } from "../analysis/rows.ts";
 import { alternate, median, type SamplesOf } from "../harness/loads.ts";
 import { KINDS, type ServerKind, withBothServers } from "../harness/servers.ts";
+import { ACCESS_FILE } from "./features/access-file.ts";
 import type { Context, Dataset, Feature, ServerFeature, ToolFeature } from "./features/feature.ts";
 import { DELETIONS, QUEUE, VERSIONS, WRITES } from "./features/history.ts";
 import { compactAll, currentRevision } from "./features/requests.ts";
@@ -33,6 +34,7 @@ const DATASETS = [
   WAITERS,
   WATCHERS,
   ...ROLES,
+  ACCESS_FILE,
 ];
 
 const SCALE = 10;
@@ -70,7 +72,7 @@ export async function measureFeatures(bench: Bench, filter: RegExp): Promise<Row
     for (const dataset of DATASETS) {
       const features = dataset.features.filter((one) => filter.test(workloadOf(one, dataset)));
       if (features.length === 0) continue;
-      const start = (kind: ServerKind) => Side.start(kind, bench, outfile);
+      const start = (kind: ServerKind) => Side.start(kind, bench, outfile, dataset.flags);
       await withBothServers(start, async (sides) => {
         for (const feature of features) {
           if (!("command" in feature) || startups.has(feature.via)) continue;

@@ -13,11 +13,12 @@ export interface LiveSetup {
   /** Lets a test intercept the calls of each client that the command opens. */
   readonly onOpen?: (engine: CallEngine) => void;
   readonly isStderrTerminal?: boolean;
+  readonly environment?: Readonly<Record<string, string>>;
 }
 
 export async function runLive(
   words: readonly string[],
-  { stdin, atPrompt, onOpen, isStderrTerminal }: LiveSetup = {},
+  { stdin, atPrompt, onOpen, isStderrTerminal, environment = {} }: LiveSetup = {},
 ): Promise<{ code: number; out: string; err: string }> {
   const console = new MemoryConsole(stdin, isStderrTerminal);
   console.isInputTerminal = atPrompt !== undefined;
@@ -26,7 +27,7 @@ export async function runLive(
   try {
     const code = await runEtcdctl(commandTree(), words, {
       console,
-      environment: {},
+      environment,
       open: async (options) => {
         const engine = dial(options);
         engines.push(engine);

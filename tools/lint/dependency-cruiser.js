@@ -70,7 +70,7 @@ const PACKAGES = {
   preact: "console/page/",
   uplot: "console/page/",
   ws: "net/gateway/",
-  yaml: "(daemon|console)/",
+  yaml: "(daemon|console|cmd/etcdctl/commands/access)/",
 };
 
 const TESTS = "\\.test\\.ts$|/testing/";

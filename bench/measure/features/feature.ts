@@ -43,6 +43,8 @@ export interface Dataset {
   readonly name: string;
   /** The usual size. Each feature is also measured at ten times this size. */
   readonly size: number;
+  /** Added to both members' flags. */
+  readonly flags?: readonly string[];
   /** Writes the data. May return a function that removes whatever is not a key. */
   readonly fill?: (context: Context) => Promise<(() => Promise<unknown>) | undefined>;
   readonly features: readonly Feature[];

@@ -38,8 +38,13 @@ export class Side {
   readonly #proxies = new Map<ProxyKind, Endpoint & { readonly process: MemberProcess }>();
 
   /** `application` is the path of the bundled application.ts. */
-  static async start(kind: ServerKind, bench: Bench, application: string): Promise<Side> {
-    const server = await startServer({ kind, binaries: bench.binaries, port: PORT[kind] });
+  static async start(
+    kind: ServerKind,
+    bench: Bench,
+    application: string,
+    flags: readonly string[] = [],
+  ): Promise<Side> {
+    const server = await startServer({ kind, binaries: bench.binaries, port: PORT[kind], flags });
     return new Side(server, bench, application);
   }
 

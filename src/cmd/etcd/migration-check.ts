@@ -22,9 +22,9 @@ import { Errors } from "../../wire/errors.ts";
 import type { HealthReport } from "../../wire/generated/messages/quorate.ts";
 import { displayName, isWorking, runsEtcd } from "../../wire/health-report.ts";
 import { hasCode } from "../../wire/problem-table.ts";
-import { Code, isError } from "../../wire/status.ts";
+import { isError } from "../../wire/status.ts";
 import { processConsole } from "../common/console.ts";
-import { codeOf } from "../etcdctl/commands/admin/endpoints.ts";
+import { readAuthStatus } from "../etcdctl/commands/admin/auth-status.ts";
 import { fetchMetrics, metricValue } from "../etcdctl/commands/admin/etcd-facts.ts";
 import { checkCluster } from "../etcdctl/commands/admin/status.ts";
 import { CtlSession } from "../etcdctl/session/ctl-session.ts";
@@ -127,10 +127,8 @@ async function hasUsers(session: CtlSession): Promise<boolean> {
   );
 }
 
-/** Needs etcd 3.5 or later. */
 async function isAuthEnabled(session: CtlSession): Promise<boolean> {
-  const auth = new Auth(await session.client());
-  return (await auth.authStatus(session.callOptions)).enabled;
+  return (await readAuthStatus(session, await session.client())).authentication;
 }
 
 async function connectToVoters(
@@ -266,12 +264,10 @@ async function readAuth(session: CtlSession, { endpoint, connection }: Voter): P
   }
   // Authentication cannot be enabled without a user.
   if (facts.length === 0) return "";
-  const status = await auth.authStatus(options).catch(async (error: unknown) => {
-    if (codeOf(error) !== Code.Unimplemented) throw error;
-    const metrics = await fetchMetrics(session, endpoint);
-    const authRevision = metricValue(metrics, "etcd_debugging_auth_revision");
-    if (authRevision === undefined) throw new Error(`${endpoint} reports no auth revision`);
-    return { enabled: undefined, authRevision };
-  });
-  return JSON.stringify([facts, status.enabled, status.authRevision]);
+  const status = await readAuthStatus(session, connection);
+  const authRevision =
+    status.authRevision ??
+    metricValue(await fetchMetrics(session, endpoint), "etcd_debugging_auth_revision");
+  if (authRevision === undefined) throw new Error(`${endpoint} reports no auth revision`);
+  return JSON.stringify([facts, status.authentication, authRevision]);
 }

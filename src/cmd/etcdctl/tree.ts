@@ -295,6 +295,12 @@ export function topLevelCommands(): Command<CtlSession>[] {
           load: async () => (await import("./commands/auth.ts")).authEnable,
         },
         {
+          name: "export",
+          noAbbreviation: true,
+          short: "Prints the users, roles and quotas as a file for `etcdctl apply`",
+          load: async () => (await import("./commands/access/export.ts")).authExport,
+        },
+        {
           name: "status",
           short: "Shows whether authentication is enabled",
           load: async () => (await import("./commands/auth.ts")).authStatus,
@@ -585,5 +591,12 @@ const quorateCommands: readonly Command<CtlSession>[] = [
     short: "Writes the keys from an exported file to the cluster",
     ...quorateDefaults,
     load: async () => (await import("./commands/transfer/import.ts")).importCommand,
+  },
+  {
+    name: "apply",
+    arguments: "-f <file>",
+    short: "Makes the users, roles and quotas match a file",
+    ...quorateDefaults,
+    load: async () => (await import("./commands/access/apply.ts")).applyCommand,
   },
 ];

@@ -9,7 +9,7 @@ import { ParseError, parseDuration } from "../../cli/go-text.ts";
 import type { EtcdConfig } from "../../config/flags.ts";
 import { urlTexts } from "../../config/urls.ts";
 import { isJwtMethod, JwtTokens } from "../../server/auth/jwt.ts";
-import { MAX_PASSWORD_BYTES } from "../../server/auth/passwords.ts";
+import { passwordFromText } from "../../server/auth/passwords.ts";
 import type { AuthOptions, AutoJoinOptions, JwtOptions } from "../../server/options.ts";
 
 /** Returns the content of --root-password-file without final newlines. @throws ParseError */
@@ -19,11 +19,9 @@ export async function readRootPassword({
   if (rootPasswordFile === "") return undefined;
   const { fileText } = await import("../../cli/file-text.ts");
   try {
-    const password = fileText(readKeyFile(rootPasswordFile)!).replace(/\n+$/, "");
-    // Root would get a password that its owner cannot type.
-    if (/[\0\ufffd]/.test(password)) throw new Error("the file is not valid UTF-8 text");
-    if (password !== "" && Buffer.byteLength(password) <= MAX_PASSWORD_BYTES) return password;
-    throw new Error(`the password must have 1 to ${MAX_PASSWORD_BYTES} bytes`);
+    const password = passwordFromText(fileText(readKeyFile(rootPasswordFile)!));
+    if (password instanceof Error) throw password;
+    return password;
   } catch (error) {
     throw new ParseError(`--root-password-file: ${(error as Error).message}`);
   }

@@ -41,6 +41,15 @@ const MAX_CACHED_PASSWORDS = 10_000;
  */
 export const MAX_PASSWORD_BYTES = 72;
 
+/** Returns the password that a file or a variable holds, without final newlines. */
+export function passwordFromText(text: string): string | Error {
+  const password = text.replace(/\n+$/, "");
+  // The user would get a password that its owner cannot type.
+  if (/[\0\ufffd]/.test(password)) return new Error("the file is not valid UTF-8 text");
+  if (password !== "" && Buffer.byteLength(password) <= MAX_PASSWORD_BYTES) return password;
+  return new Error(`the password must have 1 to ${MAX_PASSWORD_BYTES} bytes`);
+}
+
 const passwordTooLong = new RpcError(Code.Unknown, "bcrypt: password length exceeds 72 bytes");
 
 /**

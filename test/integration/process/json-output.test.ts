@@ -4,6 +4,7 @@
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { mkdirSync, writeFileSync } from "node:fs";
+import { writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { promisify } from "node:util";
@@ -51,6 +52,8 @@ const CASES: readonly Case[] = [
   ["etcdctl quota set", "/a/ :5", fromMember],
   ["etcdctl quota list", "", () => ({ "quotas.0.max_keys": 5 })],
   ["etcdctl quota remove", "/a/", () => ({ deleted: 1 })],
+  ["etcdctl apply", writeAccessFile, () => ({ changed: true, "changes.0.role": "app" })],
+  ["etcdctl auth export", "", () => ({ "roles.app": [] })],
   ["etcdctl throttle add", "user=app --rate=5", fromMember],
   ["etcdctl throttle list", "", () => ({ "throttles.0.writes_per_second": 5 })],
   ["etcdctl throttle remove", "user=app", fromMember],
@@ -87,6 +90,11 @@ before(async () => {
 after(() => member.stop());
 
 const unusedUrl = async () => `http://127.0.0.1:${await freePort()}`;
+
+async function writeAccessFile(): Promise<string> {
+  await writeFile(join(directory, "access.yaml"), "roles: { app: [] }");
+  return "-f access.yaml";
+}
 
 async function replaceLearner(): Promise<string> {
   const peerURLs = [await unusedUrl()];

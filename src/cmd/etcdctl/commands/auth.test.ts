@@ -11,6 +11,7 @@ import {
   encodeAuthStatusResponse,
   encodeAuthUserGetResponse,
 } from "../../../wire/generated/messages/rpc-auth.ts";
+import { encodeStatusResponse } from "../../../wire/generated/messages/rpc-maintenance.ts";
 
 const { READ, WRITE, READWRITE } = PermissionType;
 const permission = (permType: PermissionType, key: string, rangeEnd = "") => ({
@@ -27,6 +28,7 @@ const USERS: Readonly<Record<string, string[]>> = { ann: ["app", "more"], op: ["
 async function can(words: string, enabled = true): Promise<string> {
   const { code, out, err } = await run(["auth", "can", ...words.split(" ")], {
     respond({ path, message }) {
+      if (path.endsWith("/Status")) return encodeStatusResponse({ version: "3.7.0" });
       if (path.endsWith("/AuthStatus")) return encodeAuthStatusResponse({ enabled });
       if (path.endsWith("/RoleGet")) {
         return encodeAuthRoleGetResponse({ perm: ROLES[decodeAuthRoleGetRequest(message).role]! });

@@ -17,6 +17,7 @@ import { type OutputChunk, toBytes } from "../../common/console.ts";
 import { badArguments, Exit } from "../../common/exit.ts";
 import { messageView, type PermissionRange, rangeChunks } from "../../common/printers.ts";
 import type { CtlSession } from "../session/ctl-session.ts";
+import { readAuthStatus } from "./admin/auth-status.ts";
 import { defineRangeFlags } from "./role.ts";
 
 export const authDisable: CommandBody<CtlSession> = {
@@ -124,17 +125,19 @@ function parseMethod(text: string): string {
  * @throws RpcError
  */
 async function evaluate(
-  auth: Auth,
   session: CtlSession,
   name: string,
   path: string,
   range: PermissionRange | undefined,
 ): Promise<AccessDecision> {
+  const client = await session.client();
+  const auth = new Auth(client);
   const options = session.callOptions;
   const required = policyOf(path).permission;
   const yes = (...reason: OutputChunk[]): AccessDecision => ({ isAllowed: true, reason });
   const no = (...reason: OutputChunk[]): AccessDecision => ({ isAllowed: false, reason });
-  if (!(await auth.authStatus(options)).enabled) return yes("authentication is not enabled");
+  if (!(await readAuthStatus(session, client)).authentication)
+    return yes("authentication is not enabled");
   if (required === "anyone") return yes("the method requires no permissions");
   const { roles } = await auth.userGet({ name }, options);
   if (roles.includes(ROOT)) return yes(`${name} has the role ${ROOT}`);
@@ -191,9 +194,8 @@ The method is a command or RPC name, such as get, put, del, watch, defrag, membe
       const path = parseMethod(method);
       if (path in ACCESS_BY_METHOD && keys.length === 0)
         throw badArguments(`${method} needs a key`);
-      const auth = new Auth(await session.client());
       const range = keys.length === 0 ? undefined : rangeOf(keys);
-      const { isAllowed, reason } = await evaluate(auth, session, name, path, range);
+      const { isAllowed, reason } = await evaluate(session, name, path, range);
       const json = { allowed: isAllowed, reason: Buffer.from(toBytes(reason)).toString() };
       session.show({
         simple: () => [isAllowed ? "yes: " : "no: ", ...reason, "\n"],
