@@ -195,3 +195,11 @@ test("apply asks before it takes anything away, and notices a change made meanwh
   assert.match((await run("roles: { a: [] }", ["--prune"], addRole)).err, /another client has/);
   assert.deepEqual(Object.keys((await cluster.read()).roles), ["a", "b", "c"]);
 });
+
+test("a cluster that cannot be reached is named, with the cause", async () => {
+  const endpoint = `127.0.0.1:${await freePort()}`;
+  const words = [`--endpoints=${endpoint}`, "--command-timeout=2s", "apply", "-f-"];
+  const { code, err } = await runLive(words, { stdin: "roles: {}" });
+  assert.match(err, new RegExp(`${endpoint}: .*connection refused`));
+  assert.equal(code, 2);
+});

@@ -6,6 +6,7 @@ import { dirname } from "node:path";
 import { countOf, listOf, numberText } from "../../../../base/english.ts";
 import { fileErrorText } from "../../../../base/file-error.ts";
 import type { CommandBody } from "../../../../cli/command.ts";
+import type { CallEngine } from "../../../../client/rpc/call-engine.ts";
 import type { ClientOptions } from "../../../../client/rpc/dial.ts";
 import { usesTls } from "../../../../client/rpc/endpoint.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
@@ -16,8 +17,7 @@ import { render } from "../../../common/printers.ts";
 import { ProgressLine } from "../../../common/progress-line.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
 import { printText } from "../admin/bulk-keys.ts";
-import { runAsRoot } from "../admin/root-access.ts";
-import { checkUnchanged, readState } from "./cluster.ts";
+import { checkUnchanged, readState, withClient } from "./cluster.ts";
 import { jsonText } from "./format-file.ts";
 import { readMembers } from "./members.ts";
 import type { AccessFile } from "./model.ts";
@@ -105,15 +105,18 @@ function planText({ changes, unpruned }: Plan, facts: readonly PasswordFact[]): 
   return lines;
 }
 
+interface Run {
+  readonly request: ApplyRequest;
+  readonly declared: AccessFile;
+  readonly credentials: Credentials;
+  readonly client: CallEngine;
+  /** The password with which the client logs in again when a change invalidates its token. */
+  readonly login: { password: string };
+}
+
 /** @throws Exit, or an RpcError before the first change */
-async function apply(session: CtlSession, request: ApplyRequest): Promise<void> {
-  const declared = await readFile(session, request.path);
-  const config = await session.config();
-  const credentials = await credentialsOf(config);
-  // The client logs in again when a change invalidates its token, perhaps with a new password.
-  let password = credentials.kind === "password" ? credentials.password : undefined;
-  const login = password === undefined ? {} : { password: () => password! };
-  const client = await session.openClient({ ...config, ...login }, /* loggerName */ "");
+async function apply(session: CtlSession, run: Run): Promise<void> {
+  const { request, declared, credentials, client, login } = run;
   const options = session.callOptions;
   const state = await readState(session, client);
   const file = request.skipQuotas ? { ...declared, quotas: state.quotas } : declared;
@@ -164,8 +167,8 @@ async function apply(session: CtlSession, request: ApplyRequest): Promise<void> 
     }
     const isOwn = step.action === "set-password" && step.user === credentials.user;
     const own = isOwn ? file.users.get(step.user)!.password : undefined;
-    if (own?.kind === "text" && password !== undefined) {
-      password = own.text;
+    if (own?.kind === "text" && credentials.kind === "password") {
+      login.password = own.text;
       printText(session, "Your own password has changed. Use the new one from now on.");
     }
   }
@@ -225,7 +228,13 @@ meanwhile that both the old and the new state grant.`,
         dryRun: dryRun.value,
         yes: yes.value,
       };
-      await runAsRoot(session, "apply", () => apply(session, request));
+      const declared = await readFile(session, request.path);
+      const credentials = await credentialsOf(await session.config());
+      const login = { password: credentials.kind === "password" ? credentials.password : "" };
+      const password = login.password && (() => login.password);
+      await withClient(session, { command: "apply", password }, (client) =>
+        apply(session, { request, declared, credentials, client, login }),
+      );
     };
   },
 };

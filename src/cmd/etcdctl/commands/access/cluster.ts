@@ -1,15 +1,21 @@
 // Reads a cluster's users, roles and quotas, using only etcd's API.
 
 import { latin1, latin1Bytes } from "../../../../base/latin1.ts";
+import { printable } from "../../../../base/printable.ts";
 import type { CallEngine } from "../../../../client/rpc/call-engine.ts";
+import type { ClientOptions } from "../../../../client/rpc/dial.ts";
+import { errorText } from "../../../../client/rpc/error-text.ts";
 import { Auth } from "../../../../client/rpc/generated/auth.ts";
 import { Kv } from "../../../../client/rpc/kv.ts";
 import { QUOTA_KEY_PREFIX } from "../../../../server/admission/quota-keys.ts";
 import { keyRangeOf } from "../../../../state/auth/role-permissions.ts";
+import { Code } from "../../../../wire/status.ts";
 import { Exit, ExitCode } from "../../../common/exit.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
 import { type AuthStatus, readAuthStatus } from "../admin/auth-status.ts";
 import { prefixRange } from "../admin/bulk-keys.ts";
+import { codeOf } from "../admin/endpoints.ts";
+import { runAsRoot } from "../admin/root-access.ts";
 import { ACCESS_KINDS, type AccessState, permissionsOf } from "./model.ts";
 
 /** Enough to hide the latency of a slow link, and far below a member's limits for one client. */
@@ -32,6 +38,37 @@ export async function mapConcurrently<Item, Result>(
   };
   await Promise.all(Array.from({ length: Math.min(limit, items.length) }, work));
   return results;
+}
+
+/**
+ * Runs a command with a client. A script that visits many clusters must learn which one failed and
+ * why, but a client that cannot connect reports only that its deadline has passed.
+ */
+export async function withClient<Result>(
+  session: CtlSession,
+  { command, ...overrides }: { command: string } & Pick<ClientOptions, "password">,
+  run: (client: CallEngine) => Promise<Result>,
+): Promise<Result> {
+  const failures = new Map<string, string>();
+  const onState: ClientOptions["onState"] = ({ text }, state, reason) => {
+    if (state === "ready") failures.delete(text);
+    if (state === "failed") failures.set(text, `${text}: ${printable(reason)}`);
+  };
+  const config = { ...(await session.config()), ...overrides, onState };
+  try {
+    return await runAsRoot(session, command, async () =>
+      run(await session.openClient(config, /* loggerName */ "")),
+    );
+  } catch (error) {
+    if (codeOf(error) !== Code.DeadlineExceeded) throw error;
+    const reasons = config.endpoints.map(
+      (url) => failures.get(url) ?? `${url}: ${errorText(error)}`,
+    );
+    throw new Exit(
+      ExitCode.BadConnection,
+      `no endpoint could serve the request (${reasons.join("; ")})`,
+    );
+  }
 }
 
 /** @throws Exit if another client has changed a user or a role since `status` was read */

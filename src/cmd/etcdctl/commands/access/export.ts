@@ -3,8 +3,7 @@
 import type { CommandBody } from "../../../../cli/command.ts";
 import { badArguments } from "../../../common/exit.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
-import { runAsRoot } from "../admin/root-access.ts";
-import { readState } from "./cluster.ts";
+import { readState, withClient } from "./cluster.ts";
 import { fileContentOf, jsonText, yamlText } from "./format-file.ts";
 
 export const authExport: CommandBody<CtlSession> = {
@@ -14,8 +13,8 @@ authentication, the command requires the root role.`,
   example: "  etcdctl auth export > access.yaml",
   prepare: () => async (session, args) => {
     if (args.length > 0) throw badArguments("auth export command accepts no arguments");
-    const state = await runAsRoot(session, "auth export", async () =>
-      readState(session, await session.client()),
+    const state = await withClient(session, { command: "auth export" }, (client) =>
+      readState(session, client),
     );
     const { content, omitted } = fileContentOf(state);
     for (const what of omitted) session.console.err(`warning: omitting ${what}\n`);

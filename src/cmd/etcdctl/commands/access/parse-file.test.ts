@@ -95,6 +95,8 @@ test("names the line of every error, and never a password", () => {
     ["users:\n\tu: {}", /^2: invalid YAML: Tabs/],
     ["users: {}\n---\nroles: {}", /^2: invalid YAML: the file has several documents/],
     ['users: {}\n"a" hunter2', /^2: invalid YAML/],
+    ["authentication:\u00a0true\nusers: {}", /^1: invalid YAML: the line has a no-break space/],
+    ["```yaml\nusers: {}", /^1: invalid YAML: expected a line like/],
     ["users: {}\nuser: {}", /^2: unknown field "user"/],
     ["users:\n  u:\n  u:", /^3: "u" appears twice in users/],
     ["users: *hunter2", /^1: the alias has no anchor/],

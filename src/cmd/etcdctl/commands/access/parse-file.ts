@@ -6,6 +6,7 @@
 import { readFileSync } from "node:fs";
 import { resolve } from "node:path";
 import {
+  type ErrorCode,
   isAlias,
   isMap,
   isScalar,
@@ -70,6 +71,12 @@ const PASSWORD_FIELDS = ["password-file", "password-env", "no-password"] as cons
 const RANGE_FIELDS = ["prefix", "key", "from-key"] as const;
 const BOOLEANS = { true: /^(true|yes|on)$/i, false: /^(false|no|off)$/i };
 
+/** Replaces the messages that speak of the parser instead of the file. */
+const YAML_ERRORS: Partial<Record<ErrorCode, string>> = {
+  MULTIPLE_DOCS: "the file has several documents",
+  MULTILINE_IMPLICIT_KEY: 'expected a line like "name: value", with a space after the colon',
+};
+
 /** Ends the reading of one entry. The problem has already been recorded. */
 class InvalidEntry extends Error {}
 
@@ -98,11 +105,10 @@ class Reader {
     // Later errors usually follow from the first. A warning is, for example, an unknown tag.
     const [error] = [...document.errors, ...document.warnings];
     if (error !== undefined) {
-      const reason =
-        error.code === "MULTIPLE_DOCS"
-          ? "the file has several documents"
-          : error.message.replace(/: .*/s, "");
       const { line } = this.#lines.linePos(error.pos[0]);
+      const reason = source.split("\n")[line - 1]?.includes("\u00a0")
+        ? "the line has a no-break space (U+00A0); replace it with a space"
+        : (YAML_ERRORS[error.code] ?? error.message.replace(/: .*/s, ""));
       this.problems.push({ line, text: `invalid YAML: ${reason}` });
     }
     const anchors = new Map<string, Node>();
