@@ -98,7 +98,10 @@ test("enabling authentication gives root its password, even if it had none", asy
 
 test("a plan that would lock out root or the caller changes nothing", async (t) => {
   const { cluster, applied, rejected } = await start(t);
-  await rejected("authentication: true", /lock out root, because it would not have the role/);
+  await rejected(
+    "authentication: true",
+    /lock out root, because that user would not have the role/,
+  );
   await rejected(ENABLED, /you gave no credentials/, "--user=");
   await rejected(ENABLED, /password that you gave is not the file's/, "--user=root:other");
   await rejected(ENABLED, /lock out you \("admin"\)/, "--user=admin:other");

@@ -65,8 +65,10 @@ function* lockouts(input: RefusalInput): Generator<string> {
     `the plan would lock out ${user === ROOT ? ROOT : `you (${quote(user)})`}, because ${reason}`;
   const { kind, user: caller } = credentials;
   for (const user of new Set([ROOT, caller ?? ROOT])) {
-    if (!users.get(user)?.has(ROOT))
-      yield locksOut(user, "it would not have the role root. Declare it with roles: [root]");
+    if (!users.get(user)?.has(ROOT)) {
+      const advice = `Declare it with roles: [root]${user === ROOT ? "" : ", or log in as root"}`;
+      yield locksOut(user, `that user would not have the role root. ${advice}`);
+    }
     const losesPassword =
       file.users.get(user)?.password.kind === "none" &&
       (!state.authentication ||
