@@ -14,7 +14,7 @@ const UNICODE_BREAKS = /[\u0085\u2028\u2029]/g;
 /** Go rejects these. NUL bytes are the usual sign of UTF-16 without a byte order mark. */
 const CONTROL_CHARACTER = /[^\P{Cc}\t\n]/u;
 
-/** Aliases of aliases would otherwise let a few lines stand for billions of values. */
+/** @fixed Aliases of aliases would otherwise let a few lines stand for billions of values. */
 const MAX_ALIASED_VALUES = 1_000_000;
 
 const QUOTE_STAR = "text that begins with * or & must be in quotes";

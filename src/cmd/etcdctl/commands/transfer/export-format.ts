@@ -34,7 +34,7 @@ const GARBLED =
   "the file has been converted to another encoding, which garbles all text outside ASCII, as " +
   `PowerShell's ">" and "|" do; run "etcdctl export PREFIX FILE" again, and copy that file`;
 
-/** How much of a rejected file is examined to say what it is. */
+/** @fixed How much of a rejected file is examined. It must include the magic numbers. */
 const HEAD_BYTES = 4096;
 
 /**
