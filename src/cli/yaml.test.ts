@@ -92,6 +92,7 @@ test("values have their key's line and their text, and errors have a line", () =
     ["a: 1\na: 2", /line 2: Map keys must be unique/],
     ["a: 1\nb: *", /line 2: .* must be in quotes/],
     ["a: 1\nb: *.example.com", /line 2: .* must be in quotes/],
+    ["a: 1\nb:\u00a02\nc: 3", /line 2: .*no-break space/],
     ["a: &a [*a]", /line 1: unknown anchor/],
     [
       Array.from({ length: 40 }, (_, n) => `k${n}: &k${n} [${n && `*k${n - 1}, *k${n - 1}`}]`).join(

@@ -94,9 +94,13 @@ export function parseYaml(
   const { errors, contents } = document as Document.Parsed;
   // Go needs no space before a comment, and the package's option `strict` covers only some places.
   const error = errors.find(({ message }) => !message.startsWith("Comments must be separated"));
-  if (error?.code === "BAD_ALIAS") throw errorAt(error.pos[0], `${error.message}; ${QUOTE_STAR}`);
-  if (error !== undefined) throw errorAt(error.pos[0], error.message);
-  return read(contents);
+  if (error === undefined) return read(contents);
+  const [offset] = error.pos;
+  let problem = error.code === "BAD_ALIAS" ? `${error.message}; ${QUOTE_STAR}` : error.message;
+  // Text that is copied from a web page often has one, and it looks like a space.
+  if (source.split("\n")[lineAt(offset) - 1]?.includes("\u00a0"))
+    problem += "; the line has a no-break space (U+00A0)";
+  throw errorAt(offset, problem);
 }
 
 /** The part of the package's lexer that its types do not show. */
