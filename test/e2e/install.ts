@@ -69,6 +69,32 @@ function checkWatchdog(machine: Machine): void {
   assert.match(output, /hello\n1\n1\n$/);
 }
 
+/** Checks the priority of all threads, and that the unit starts where it cannot be raised. */
+function checkPriority(machine: Machine): void {
+  const output = machine.run(`priorities() { systemctl restart etcd
+      cut -d " " -f 19 /proc/"$(systemctl show --value --property MainPID etcd)"/task/*/stat | sort -u; }
+    priorities
+    mkdir /run/systemd/system/etcd.service.d
+    printf '[Service]\\nLimitNICE=0\\n' >/run/systemd/system/etcd.service.d/limit.conf
+    systemctl daemon-reload; priorities
+    rm -r /run/systemd/system/etcd.service.d; systemctl daemon-reload`);
+  assert.equal(output, "-5\n0\n");
+}
+
+/** Offers a newer etcd-server in a repository, which apt must install only on request. */
+function checkPin(machine: Machine): void {
+  const output = machine.run(`mkdir repository
+    printf '%s\\n' "Package: etcd-server" "Version: 99.0-1" "Architecture: ${architecture}" \\
+      "Filename: etcd.deb" "Size: 1" >repository/Packages
+    echo "deb [trusted=yes] file:/srv/repository ./" >repository.list
+    apt() { apt-get -o Dir::Etc::SourceList=/srv/repository.list -o APT::Get::List-Cleanup=0 "$@"; }
+    apt update >/dev/null 2>&1
+    for command in upgrade dist-upgrade "install etcd-server=99.0-1"; do
+      apt --simulate $command | grep -c "^Inst etcd-server" || true
+    done`);
+  assert.equal(output, "0\n0\n1\n");
+}
+
 /** Only elapsed time can show that the shortened watchdog does not fire. */
 const OUTLAST_WATCHDOG = "sleep 6; systemctl show --property NRestarts --property ActiveState etcd";
 
@@ -109,6 +135,8 @@ async function testFreshInstall(system: string): Promise<void> {
   const machine = await startMachine("new", system);
   assert.match(machine.run(guideCode("install", "Debian and Ubuntu")), /greeting\nhello/);
   machine.run("systemd-analyze verify etcd.service; systemctl is-enabled etcd");
+  checkPriority(machine);
+  checkPin(machine);
   checkWatchdog(machine);
   buildNewerPackage(machine);
   const upgraded = machine.run(`echo ETCD_SNAPSHOT_COUNT=5000 >>/etc/default/etcd
@@ -145,6 +173,7 @@ async function testReplaceDebianPackage(system: string): Promise<void> {
 async function testTarball(system: string): Promise<void> {
   const machine = await startMachine("archive", system);
   assert.match(machine.run(guideCode("install", "Any other Linux")), /greeting\nhello/);
+  checkPriority(machine);
   // Password hashing and backup verification must keep working after the binaries are deleted.
   machine.run(`(echo ETCD_BACKUP_DIR=/var/backups/etcd; echo ETCD_BACKUP_INTERVAL=1s) \
       >/etc/default/etcd

@@ -22,6 +22,8 @@ import { debianMaintainer } from "./stamp.ts";
 /** etcd's version comes first, because dpkg compares it with the versions of Debian's packages. */
 const VERSION = `${ETCD_VERSION}+quorate${PRODUCT_VERSION}`;
 
+// Nice=-5 would be simpler, but older versions of systemd then fail the unit wherever the priority
+// cannot be raised, as in an unprivileged container. They do tolerate a limit that they cannot set.
 const SERVICE = `[Unit]
 Description=etcd - highly-available key value store (Quorate)
 Documentation=file:/usr/share/doc/etcd-server/README.md
@@ -41,6 +43,9 @@ RestartSec=1
 # Restart a member that is frozen for 60 s. Unlike WatchdogSec, this does not kill stock etcd.
 Environment=WATCHDOG_USEC=60000000
 LimitNOFILE=65536
+# Raise the priority of all threads to -5 where the host allows it.
+LimitNICE=25
+ExecStartPost=-/usr/bin/renice -5 -g $MAINPID
 # MemoryDenyWriteExecute=yes is not supported, because V8's JIT compiler needs executable memory.
 
 [Install]
@@ -52,6 +57,18 @@ Alias=etcd2.service
 const DEFAULTS = `## etcd(1) flags as environment variables; "etcd --help" lists them. For example:
 ## ETCD_NAME=default
 ## ETCD_LISTEN_CLIENT_URLS=https://0.0.0.0:2379
+`;
+
+const PIN_FILE = "etc/apt/preferences.d/quorate";
+
+/**
+ * A distribution's packages have the priority 500, or 990 in the default release. From 1000 on, apt
+ * would downgrade. After a return to the distribution's package, the pin matches nothing.
+ */
+const PIN = `Explanation: Keeps apt from replacing Quorate with a newer etcd-server of the distribution.
+Package: etcd-server
+Pin: version *+quorate*
+Pin-Priority: 999
 `;
 
 /** Debian's package has a System V init script, which ours does not need. */
@@ -183,6 +200,8 @@ export function buildDebianPackage(arch: Architecture, staging: string, outdir: 
   for (const [name, text] of Object.entries(MAINTAINER_SCRIPTS))
     write(`DEBIAN/${name}`, text, 0o755);
   write("usr/lib/systemd/system/etcd.service", SERVICE);
+  write(PIN_FILE, PIN);
+  write("DEBIAN/conffiles", `/${PIN_FILE}\n`);
   const documents = "usr/share/doc/etcd-server";
   for (const name of ["README.md", "CHANGELOG.md", "NOTICE", "LICENSES.txt"]) {
     write(`${documents}/${name}`, readFileSync(join(staging, name)));
