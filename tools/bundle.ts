@@ -29,6 +29,15 @@ const LAZY_MODULES: EntryPoints = {
   tracing: "src/daemon/telemetry/tracing.ts",
 };
 
+/**
+ * The release executable also leaves out the DNS library. The other builds do not, because a member
+ * may first need it after an upgrade has replaced the files.
+ */
+const EMBEDDED_LAZY_MODULES: EntryPoints = {
+  ...LAZY_MODULES,
+  "dns-message": "src/net/dns-message.ts",
+};
+
 /** The worker threads of the server, which looks for them next to its own bundle. */
 const WORKERS: EntryPoints = {
   "backup-worker": "src/daemon/backup/worker.ts",
@@ -51,12 +60,12 @@ const STANDALONE: EntryPoints = {
   etcd: "src/cmd/standalone/etcd.ts",
   etcdctl: "src/cmd/standalone/etcdctl.ts",
   etcdutl: "src/cmd/standalone/etcdutl.ts",
-  ...LAZY_MODULES,
+  ...EMBEDDED_LAZY_MODULES,
 };
 
 /** The release executable embeds these bundles as assets, and loads each of them on first use. */
 export const ON_DEMAND_BUNDLES: readonly string[] = Object.keys({
-  ...LAZY_MODULES,
+  ...EMBEDDED_LAZY_MODULES,
   ...WORKERS,
 }).map((name) => `${name}.cjs`);
 
@@ -125,14 +134,14 @@ export async function bundleStandalone(outdir: string): Promise<PackageInfo[]> {
     banner: { js: declareModuleUrl("process.execPath") },
     define: { ...COMMON_JS.define, QUORATE_BUNDLE_DIR: '""', QUORATE_IS_EXECUTABLE: "true" },
   };
-  const plugins = [externalizeLazyModules()];
+  const plugins = [externalizeLazyModules(EMBEDDED_LAZY_MODULES)];
   const programs = bundleScripts({ ...options, entryPoints: STANDALONE, plugins });
   const workers = bundleScripts({ ...options, entryPoints: WORKERS });
   return bundledPackages(await Promise.all([programs, workers, bundleConsole(outdir)]));
 }
 
 async function bundleBinaries(outdir: string): Promise<void> {
-  const plugins = [externalizeLazyModules()];
+  const plugins = [externalizeLazyModules(LAZY_MODULES)];
   const server = bundleScripts({
     ...COMMON_JS,
     outdir,
@@ -225,11 +234,14 @@ async function bundlePackages(): Promise<void> {
     ...clientPackage,
     "src/embed/start-etcd.ts": "../programs/etcd.cjs",
   });
+  const alias = { ...ESM.alias, buffer: "./tools/bundle/buffer-module.cjs" };
   for (const format of [
-    { ...ESM, inject: REAL_TIMERS, plugins: [shared] },
+    { ...ESM, alias, inject: REAL_TIMERS, plugins: [shared] },
     { ...COMMON_JS, inject: REAL_TIMERS, plugins: [shared, omitVitest] },
   ]) {
-    await build({ ...format, entryPoints: { index: CLIENT_INDEX }, outdir: clientDir });
+    const entryPoints = { index: CLIENT_INDEX };
+    const { metafile } = await build({ ...format, entryPoints, outdir: clientDir, metafile: true });
+    writeFileSync(join(clientDir, "LICENSES.txt"), formatLicenses(bundledPackages([metafile])));
     await build({ ...format, entryPoints: SERVER_PACKAGE, outdir: serverDir });
   }
   emitDeclarations([CLIENT_INDEX, ...Object.values(SERVER_PACKAGE)]);
@@ -239,8 +251,8 @@ async function bundlePackages(): Promise<void> {
   for (const name of ["LICENSE", "NOTICE"]) copyFileSync(join(ROOT, name), join(clientDir, name));
 }
 
-function externalizeLazyModules(): Plugin {
-  const lazyModules = Object.entries(LAZY_MODULES).map(([name, file]) => [file, `./${name}.cjs`]);
+function externalizeLazyModules(modules: EntryPoints): Plugin {
+  const lazyModules = Object.entries(modules).map(([name, file]) => [file, `./${name}.cjs`]);
   return externalize(Object.fromEntries(lazyModules));
 }
 

@@ -41,6 +41,7 @@ type StockSet =
   | "3.5.1"
   | "h2spec"
   | "clients"
+  | "resolver"
   | "old-watcher"
   | "parity-clients"
   | "benchmark"
@@ -78,6 +79,7 @@ const SETS: Readonly<Record<StockSet, SetDefinition>> = {
   "3.5.1": { folder: "stock/v351", packages: { etcd: "go.etcd.io/etcd/server/v3" } },
   h2spec: { folder: "h2spec", packages: { h2spec: "github.com/summerwind/h2spec/cmd/h2spec" } },
   clients: { folder: "go", packages: { go: "quorate/test/compat/go" } },
+  resolver: { folder: "resolver", packages: { resolver: "quorate/test/compat/resolver" } },
   "old-watcher": {
     folder: "stock/v351/watcher",
     packages: { watcher: "quorate.test/stock-v351/watcher" },
@@ -128,7 +130,7 @@ const SETS: Readonly<Record<StockSet, SetDefinition>> = {
     },
   },
 };
-const COMPAT_SETS: readonly StockSet[] = ["3.7", "3.6", "h2spec", "clients"];
+const COMPAT_SETS: readonly StockSet[] = ["3.7", "3.6", "h2spec", "clients", "resolver"];
 
 /** Returns the absolute path of each binary in a set, whether or not it has been built. */
 function stockPaths(set: StockSet): Record<string, string> {

@@ -6,13 +6,14 @@
 // cannot be canceled, and delays the exit of the process. It is used only where Go also turns to
 // the system: on other platforms than Linux, and for names that only a plugin knows.
 
-import type { SrvRecord } from "node:dns";
 import { readFileSync } from "node:fs";
 import { isIP, isIPv4 } from "node:net";
 import { KeyedMap, KeyedSet } from "../base/keyed-map.ts";
+import type { DnsRecords, SrvRecord } from "./dns-message.ts";
 import {
   DnsError,
-  type DnsRecords,
+  MALFORMED,
+  type NameServerAddress,
   NO_SUCH_HOST,
   type QueryOptions,
   queryServers,
@@ -20,6 +21,8 @@ import {
 import {
   canonicalIp,
   hostsEntries,
+  hostsName,
+  isDomainName,
   type NameSource,
   parseNameSources,
   parseResolvConf,
@@ -30,6 +33,7 @@ import {
 import { isTransient, WatchedFiles } from "./watched-files.ts";
 
 const DNS_PORT = 53;
+const INVALID_NAMES = "DNS response contained records which contain invalid names";
 /** How long `lookupHostOrStale` waits. It leaves time to connect within a probe's one second. */
 const STALE_AFTER_MS = 250;
 /**
@@ -42,11 +46,20 @@ const MAX_REMEMBERED_HOSTS = 1000;
 
 interface Settings {
   readonly conf: ResolvConf;
-  /** `conf.servers` as host:port. */
-  readonly servers: readonly string[];
   readonly sources: readonly NameSource[];
   /** The hosts file, in lowercase. */
   readonly hosts: string;
+}
+
+type SearchOptions = ResolvConf & QueryOptions;
+
+interface ResolverOptions {
+  /** Where the three files are. Default: /etc. */
+  readonly directory?: string;
+  /** The port of all name servers. Default: 53. */
+  readonly port?: number;
+  /** The host name or address of a server that replaces those in resolv.conf. */
+  readonly nameServer?: string;
 }
 
 interface PendingLookup {
@@ -68,28 +81,32 @@ export class NameResolver {
    * until a lookup has finished.
    */
   readonly #lastAddresses = new KeyedMap<string, readonly string[]>();
-  #lookupCount = 0;
+  readonly #port: number;
+  readonly #nameServer: string | undefined;
+  #queryCount = 0;
 
-  /** Tests have their own configuration files, and name servers on another port. */
-  constructor(directory = "/etc", port: number = DNS_PORT) {
+  constructor({ directory = "/etc", port = DNS_PORT, nameServer }: ResolverOptions = {}) {
+    this.#port = port;
+    this.#nameServer = nameServer;
     const paths = ["resolv.conf", "nsswitch.conf", "hosts"].map((name) => `${directory}/${name}`);
-    const read = (): Settings => settingsOf(paths.map(readSystemFile), port);
+    let last: Settings | undefined;
+    const read = (): Settings => (last = settingsOf(paths.map(readSystemFile), last));
     this.#settings = new WatchedFiles(paths, read, /* onError */ () => {});
   }
 
   /** Returns all addresses of a host in canonical form, IPv4 first. */
   async lookupHost(host: string, signal?: AbortSignal): Promise<readonly string[]> {
     if (isIP(host) !== 0) return [canonicalIp(host)];
-    const name = withoutRoot(host).toLowerCase();
-    // Some versions of Node would look up the part before a NUL, which is another host.
+    const name = hostsName(host.toLowerCase());
+    // Some versions of Node would pass the part before a NUL to the C library.
     if (name === "" || name.includes("\0")) throw new DnsError(host, NO_SUCH_HOST);
     const found = await this.#share(`host ${host}`, signal, (settings, options) =>
       firstResult(host, settings.sources, {
         files: async () =>
-          hostsEntries(settings.hosts, name)
+          hostsEntries(settings.hosts, withoutRoot(name))
             .filter(({ names }) => names.includes(name))
             .map(({ address }) => address),
-        dns: () => search(host, ["A", "AAAA"], { ...settings.conf, ...options }),
+        dns: () => searchAddresses(host, options),
         plugins: () => lookupInLibc(host),
       }),
     );
@@ -126,28 +143,33 @@ export class NameResolver {
   /** Returns all names of an IP address, in lowercase and without a final dot. */
   async lookupNames(address: string, signal?: AbortSignal): Promise<readonly string[]> {
     const wanted = canonicalIp(address);
-    const names = await this.#share(`names ${wanted}`, signal, (settings, options) => {
-      const reverse = `${reverseName(wanted)}.`;
-      return firstResult(reverse, settings.sources, {
+    const reverse = `${reverseName(wanted)}.`;
+    const names = await this.#share(`names ${wanted}`, signal, (settings, options) =>
+      firstResult(address, settings.sources, {
         // An IPv6 address has many spellings.
-        files: async () =>
-          hostsEntries(settings.hosts, isIPv4(wanted) ? wanted : ":")
-            .filter((entry) => entry.address === wanted)
-            .flatMap((entry) => entry.names),
-        dns: () => search(reverse, ["PTR"], { ...settings.conf, ...options }),
+        files: async (failure) =>
+          failure.reason !== NO_SUCH_HOST
+            ? failure
+            : hostsEntries(settings.hosts, isIPv4(wanted) ? wanted : ":")
+                .filter((entry) => entry.address === wanted)
+                .flatMap((entry) => entry.names),
+        dns: () => searchRecords(reverse, "PTR", { ...options, subject: address }),
         plugins: async () => [],
-      });
-    });
-    return names.map((name) => withoutRoot(name).toLowerCase());
+      }),
+    );
+    const valid = names.filter(isDomainName);
+    if (valid.length === 0) throw new DnsError(address, INVALID_NAMES);
+    return valid.map((name) => withoutRoot(name).toLowerCase());
   }
 
-  /** Returns the SRV records of a name, ordered by priority. */
+  /** Returns the SRV records of a name, ordered by priority. Each target ends with a dot. */
   async lookupSrv(name: string): Promise<SrvRecord[]> {
-    const records = await this.#share(`srv ${name}`, undefined, async (settings, options) => {
-      const result = await search(name, ["SRV"], { ...settings.conf, ...options });
-      if (result instanceof DnsError) throw result;
-      return result;
-    });
+    const records = await this.#share(`srv ${name}`, undefined, (_, options) =>
+      searchRecords(name, "SRV", options),
+    );
+    if (records instanceof DnsError) throw records;
+    if (!records.every((record) => isDomainName(record.name)))
+      throw new DnsError(name, INVALID_NAMES);
     return records.toSorted((a, b) => a.priority - b.priority);
   }
 
@@ -158,7 +180,7 @@ export class NameResolver {
   #share<Result>(
     key: string,
     signal: AbortSignal | undefined,
-    run: (settings: Settings, options: Pick<QueryOptions, "servers" | "signal">) => Promise<Result>,
+    run: (settings: Settings, options: SearchOptions) => Promise<Result>,
   ): Promise<Result> {
     signal?.throwIfAborted();
     const settings = this.#settings.current();
@@ -168,15 +190,29 @@ export class NameResolver {
       if (this.#pending.size >= MAX_PENDING_LOOKUPS)
         throw new DnsError(key.replace(/^\S+ /, ""), "too many pending lookups");
       const controller = new AbortController();
-      const first = settings.conf.rotates ? this.#lookupCount++ % settings.servers.length : 0;
-      const servers = [...settings.servers.slice(first), ...settings.servers.slice(0, first)];
-      const result = run(settings, { servers, signal: controller.signal }).finally(() => {
-        if (this.#pending.get(key)?.controller === controller) this.#pending.delete(key);
-      });
+      const result = this.#searchOptions(settings.conf, controller.signal)
+        .then((options) => run(settings, options))
+        .finally(() => {
+          if (this.#pending.get(key)?.controller === controller) this.#pending.delete(key);
+        });
       lookup = { settings, controller, result, callerCount: 0 };
       this.#pending.set(key, lookup);
     }
     return join(lookup, signal) as Promise<Result>;
+  }
+
+  async #searchOptions(conf: ResolvConf, signal: AbortSignal): Promise<SearchOptions> {
+    const hosts =
+      this.#nameServer === undefined
+        ? conf.servers
+        : await systemResolver().lookupHost(this.#nameServer, signal);
+    const port = this.#port;
+    const servers = hosts.map((host) => ({ host, port, text: joinHostPort(host, port) }));
+    const nextServers = (): NameServerAddress[] => {
+      const first = conf.rotates ? this.#queryCount++ % servers.length : 0;
+      return [...servers.slice(first), ...servers.slice(0, first)];
+    };
+    return { ...conf, nextServers, signal };
   }
 }
 
@@ -202,53 +238,79 @@ function readSystemFile(path: string): string {
   }
 }
 
-function settingsOf([resolvConf, nsswitch, hostsFile]: readonly string[], port: number): Settings {
-  const conf = parseResolvConf(resolvConf!, process.getBuiltinModule("node:os").hostname());
-  const hosts = hostsFile!.toLowerCase();
-  if (process.platform !== "linux") {
-    const servers = process.getBuiltinModule("node:dns").getServers();
-    return { conf, servers, sources: ["files", "plugins", "dns"], hosts };
-  }
-  const servers = conf.servers.map((address) => joinHostPort(address, port));
-  return { conf, servers, sources: parseNameSources(nsswitch!), hosts };
+function settingsOf([resolvConf, nsswitch, hosts]: readonly string[], last?: Settings): Settings {
+  const conf = last?.conf.isFinal
+    ? last.conf
+    : parseResolvConf(resolvConf!, process.getBuiltinModule("node:os").hostname());
+  // Other systems have their own configuration, of which only macOS keeps a copy in resolv.conf.
+  const elsewhere: NameSource[] = resolvConf === "" ? ["plugins"] : ["files", "plugins", "dns"];
+  const sources = process.platform === "linux" ? parseNameSources(nsswitch!) : elsewhere;
+  return { conf, sources, hosts: hosts!.toLowerCase() };
 }
 
 /** Returns what the first source with a result has found. @throws DnsError (rejects) */
 async function firstResult(
   name: string,
   sources: readonly NameSource[],
-  lookups: Readonly<Record<NameSource, () => Promise<string[] | DnsError>>>,
+  lookups: Readonly<Record<NameSource, (failureSoFar: DnsError) => Promise<string[] | DnsError>>>,
 ): Promise<string[]> {
   let failure = new DnsError(name, NO_SUCH_HOST);
   for (const source of sources) {
     // The C library would wait for the same name servers again.
     if (source === "plugins" && failure.isTimeout) break;
-    const result = await lookups[source]();
+    const result = await lookups[source](failure);
     if (result instanceof DnsError) failure = result;
     else if (result.length > 0) return result;
   }
   throw failure;
 }
 
-/** Queries each name of the search list, until one has records of any of the types. */
-async function search<Type extends keyof DnsRecords>(
+/** Queries each name of the search list, until one has an IPv4 or IPv6 address. */
+async function searchAddresses(host: string, options: SearchOptions): Promise<string[] | DnsError> {
+  // Go's HTTP client converts such a name to Punycode, and so do we for every caller.
+  const isInternational = /[^\0-\x7f]/.test(host);
+  const name = isInternational ? process.getBuiltinModule("node:url").domainToASCII(host) : host;
+  const failures: DnsError[] = [];
+  for (const candidate of searchCandidates(name, options)) {
+    const ipv4 = queryServers(candidate, "A", options);
+    if (options.isSequential) await ipv4;
+    const results = await Promise.all([ipv4, queryServers(candidate, "AAAA", options)]);
+    const addresses = results.flatMap((result) =>
+      result instanceof DnsError ? [] : result.records,
+    );
+    if (addresses.length > 0) return addresses;
+    for (const result of results) {
+      // Go reports a malformed answer or the name as it was given, or else the first failure.
+      if (!(result instanceof DnsError))
+        failures.unshift(new DnsError(host, MALFORMED, result.server));
+      else if (candidate === `${name}.`) failures.unshift(result);
+      else failures.push(result);
+    }
+  }
+  return failureToReport(host, failures);
+}
+
+/** Queries each name of the search list, until one has records. `subject` is for errors. */
+async function searchRecords<Type extends keyof DnsRecords>(
   name: string,
-  types: readonly Type[],
-  options: ResolvConf & QueryOptions,
+  type: Type,
+  options: SearchOptions & { readonly subject?: string },
 ): Promise<DnsRecords[Type][] | DnsError> {
   const failures: DnsError[] = [];
   for (const candidate of searchCandidates(name, options)) {
-    const queries: Promise<DnsRecords[Type][] | DnsError>[] = [];
-    for (const type of types) {
-      queries.push(queryServers(candidate, type, options));
-      if (options.isSequential) await queries.at(-1);
-    }
-    const results = await Promise.all(queries);
-    const records = results.flatMap((result) => (result instanceof DnsError ? [] : result));
-    if (records.length > 0) return records;
-    for (const result of results) if (result instanceof DnsError) failures.push(result);
+    const result = await queryServers(candidate, type, options);
+    if (result instanceof DnsError) failures.unshift(result);
+    else if (!result.isMalformed) return result.records;
+    else return new DnsError(options.subject ?? name, MALFORMED, result.server);
   }
-  // The name may exist if any query has failed, so that failure is the one to report.
+  return failureToReport(name, failures);
+}
+
+/**
+ * Go would report the first of `failures`. That can be "no such host" although another query got no
+ * answer and the name may exist, so we put timeouts first and missing names last.
+ */
+function failureToReport(name: string, failures: readonly DnsError[]): DnsError {
   const failure =
     failures.find(({ isTimeout }) => isTimeout) ??
     failures.find(({ reason }) => reason !== NO_SUCH_HOST) ??

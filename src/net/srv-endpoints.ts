@@ -15,7 +15,8 @@ export interface SrvEndpoint {
 async function queryService(name: string, scheme: string): Promise<SrvEndpoint[] | string> {
   try {
     return (await lookupSrv(name)).map(({ name: host, port, priority, weight }) => ({
-      url: `${scheme}://${host.replace(/\.$/, "")}:${port}`,
+      // The final dot stays, because it keeps the host from going through the search list.
+      url: `${scheme}://${host}:${port}`,
       priority,
       weight,
     }));

@@ -21,7 +21,7 @@ function dns(records: Readonly<Record<string, readonly string[]>>): DnsResolver 
     },
     async addresses(host) {
       if (isIP(host) !== 0) return [host];
-      const address = addresses[host];
+      const address = addresses[host.replace(/\.$/, "")];
       if (address === undefined) throw new Error(`getaddrinfo ENOTFOUND ${host}`);
       // Every name is dual-stack, and its IPv6 address comes first.
       return [`fd00::${address.slice(-1)}`, address];
@@ -41,6 +41,17 @@ test("this host's record gets the member's name, and the other records are numbe
     dns({ "_etcd-server._tcp.example": ["b.example", "a.example", "c.example"] }),
   );
   assert.equal(found, "0=http://b.example:2380,m1=http://a.example:2380,1=http://c.example:2380");
+});
+
+test("a record's target is resolved as an absolute name", async () => {
+  const fake = dns({ "_etcd-server._tcp.example": ["b.example", "a.example"] });
+  // A wildcard in a search domain answers for every relative name.
+  const addresses = async (host: string) => (host.endsWith(".") ? fake.addresses(host) : [host]);
+  const found = await clusterFromDns(settings("http://10.0.0.1:2380"), silentLogger, {
+    ...fake,
+    addresses,
+  });
+  assert.equal(found, "0=http://b.example:2380,m1=http://a.example:2380");
 });
 
 test("services with a suffix and with TLS are looked up", async () => {

@@ -81,7 +81,7 @@ async function lookupService(
     for (const record of await dns.srv(`_${service}._tcp.${config.discoverySrv}`)) {
       const host = record.name.replace(/\.$/, "");
       try {
-        const localUrl = (await dns.addresses(host))
+        const localUrl = (await dns.addresses(record.name))
           .map((address) => localAddresses.get(joinHostPort(address, record.port)))
           .find((url) => url !== undefined);
         const url = `${scheme}://${joinHostPort(host, record.port)}`;

@@ -390,7 +390,7 @@ test("a member dials only peers with an allowed name", () => {
 });
 
 test("a request that fails in its lookup, or times out there, is a DNS error", async (t) => {
-  const files = { "resolv.conf": "nameserver 127.0.0.1\nsearch .\noptions timeout:1 attempts:1" };
+  const files = { "resolv.conf": "nameserver 127.0.0.1\ndomain .\noptions timeout:1 attempts:1" };
   await mockDns(t, (query) => (query.endsWith("slow.test") ? "silence" : undefined), files);
   const node = await start(A, options(identity({})));
   for (const [host, timeoutMs, text] of [

@@ -336,7 +336,7 @@ test("a client's source address must match an IP address or DNS name in its cert
   const SOURCE = "127.7.7.7";
   let ptrRecord = "";
   // The lookups would time out long after the test.
-  const files = { "resolv.conf": "nameserver 127.0.0.1\nsearch .\noptions timeout:5 attempts:999" };
+  const files = { "resolv.conf": "nameserver 127.0.0.1\ndomain .\noptions timeout:5 attempts:999" };
   await mockDns(
     t,
     (query) => {

@@ -31,7 +31,7 @@ interface Packed {
 /** The commands, which bundle their dependencies, make up about 90%. The S3 client is 620 kB. */
 const MAX_PACKAGE_BYTES = 3_500_000;
 /** The client's package has two entry points, each as an ES module and as CommonJS. */
-const MAX_CLIENT_PACKAGE_BYTES = 275_000;
+const MAX_CLIENT_PACKAGE_BYTES = 310_000;
 const repository = findRoot();
 const project = temporaryDirectory("package");
 const modules = join(project, "node_modules");
@@ -85,6 +85,9 @@ test("the client's package is small, complete and has no dependencies", () => {
     manifest.dependencies ?? manifest.optionalDependencies ?? manifest.peerDependencies,
     undefined,
   );
+  // esbuild adds this error if a bundled package calls `require`, as on the first DNS query.
+  assert.doesNotMatch(readFileSync(join(installed, "dist/index.js"), "utf8"), /Dynamic require of/);
+  assert.match(readFileSync(join(installed, "dist/LICENSES.txt"), "utf8"), /^dns-packet /m);
   const text = `import { createRequire } from "node:module";
     const calls = [await import("quorate-client"), createRequire(import.meta.url)("quorate-client")];
     for (const { connect } of calls) {

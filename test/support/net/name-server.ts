@@ -1,89 +1,132 @@
 // A name server on the loopback interface, and resolvers that ask only such servers.
 
-import { createSocket, type Socket } from "node:dgram";
+import { createSocket } from "node:dgram";
 import { once } from "node:events";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { createServer, isIPv4 } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { TestContext } from "node:test";
+import packet from "dns-packet";
+import type { DnsQuery, DnsRecords } from "../../../src/net/dns-message.ts";
 import { NameResolver, systemResolver } from "../../../src/net/resolver.ts";
 
-const TYPES: Readonly<Record<number, string>> = { 1: "A", 12: "PTR", 28: "AAAA", 33: "SRV" };
-const HEADER_BYTES = 12;
+/** Its name has no final dot. */
+export interface ReceivedQuery extends DnsQuery<keyof DnsRecords> {
+  readonly isTcp: boolean;
+  /** The position after the question, which is the same in the response. */
+  readonly questionEnd: number;
+  /** Whether it asks for recursion, and the size that it announces with EDNS. */
+  readonly options: string;
+}
+
+export interface RawReply {
+  readonly messages: readonly Buffer[];
+  /** Ends a TCP connection early. */
+  readonly closeAfterBytes?: number;
+}
+
+interface Place {
+  readonly host?: string;
+  readonly port?: number;
+  /** Needs a `port` that is free for TCP too. */
+  readonly hasTcp?: boolean;
+}
+
+/** Listens for queries, and sends whatever `respond` returns. */
+export async function serveDns(
+  { host = "127.0.0.1", port = 0, hasTcp = false }: Place,
+  respond: (query: ReceivedQuery) => RawReply,
+): Promise<{ readonly port: number; readonly close: () => void }> {
+  const udp = createSocket(isIPv4(host) ? "udp4" : "udp6", (request, sender) => {
+    for (const message of respond(readQuery(request, false)).messages)
+      udp.send(message, sender.port, sender.address);
+  });
+  const tcp = createServer((socket) => {
+    socket.on("error", () => {});
+    socket.once("data", (request: Buffer) => {
+      const { messages, closeAfterBytes } = respond(readQuery(request.subarray(2), true));
+      const bytes = Buffer.concat(messages.flatMap((m) => [Buffer.of(m.length >> 8, m.length), m]));
+      if (closeAfterBytes !== undefined) socket.end(bytes.subarray(0, closeAfterBytes));
+      else socket.write(bytes.subarray(0, 1), () => socket.write(bytes.subarray(1)));
+    });
+  });
+  await once(udp.bind(port, host), "listening");
+  if (hasTcp) await once(tcp.listen(port, host), "listening");
+  const close = (): void => {
+    udp.close();
+    tcp.close();
+  };
+  return { port: udp.address().port, close };
+}
+
+function readQuery(request: Buffer, isTcp: boolean): ReceivedQuery {
+  const { id, questions, additionals, flag_rd: recurses } = packet.decode(request);
+  const { name, type } = questions![0]!;
+  const size = (additionals![0] as packet.OptAnswer | undefined)?.udpPayloadSize;
+  const [questionEnd, options] = [
+    request.indexOf(0, 12) + 5,
+    `recursion ${recurses}, EDNS ${size}`,
+  ];
+  return { id: id!, name, type: type as keyof DnsRecords, isTcp, questionEnd, options };
+}
 
 /**
- * The records as text: "10.0.0.1" (A), 32 hex digits (AAAA), a name (PTR), or
- * "priority weight port name" (SRV). Undefined means that the name does not exist.
+ * The records as text: an address (A, AAAA), a name (PTR), or "priority weight port name" (SRV).
+ * Undefined means that the name does not exist. A referral comes from a server that does not
+ * recurse. "truncated" cuts off an answer, and tells the resolver to use TCP.
  */
-type Reply = readonly string[] | undefined | "silence" | "failure";
+type Reply = readonly string[] | undefined | "silence" | "failure" | "referral" | "truncated";
+
+const FLAGS = { failure: 2, referral: 0, truncated: packet.TRUNCATED_RESPONSE } as const;
 
 export class NameServer {
   /** Each as "TYPE name". */
   readonly queries: string[] = [];
-  reply: (query: string) => Reply;
+  reply: (query: string, isTcp?: boolean) => Reply;
   /** For the configuration files of a resolver. */
   readonly directory: string = mkdtempSync(join(tmpdir(), "quorate-name-server-"));
-  readonly #socket: Socket = createSocket("udp4");
+  port = 0;
 
-  private constructor(reply: (query: string) => Reply) {
+  private constructor(reply: NameServer["reply"]) {
     this.reply = reply;
-    this.#socket.on("message", (packet, { address, port }) => {
-      const response = this.#respond(packet);
-      if (response !== undefined) this.#socket.send(response, port, address);
-    });
   }
 
   static async start(
     t: TestContext,
-    reply: (query: string) => Reply,
-    { address = "127.0.0.1", port = 0 }: { address?: string; port?: number } = {},
+    reply: NameServer["reply"],
+    place: Place = {},
   ): Promise<NameServer> {
     const server = new NameServer(reply);
-    t.after(() => {
-      server.#socket.close();
-      rmSync(server.directory, { recursive: true });
-    });
-    await once(server.#socket.bind(port, address), "listening");
+    t.after(() => rmSync(server.directory, { recursive: true }));
+    const { port, close } = await serveDns(place, (query) => ({
+      messages: server.#respond(query),
+    }));
+    t.after(close);
+    server.port = port;
     return server;
   }
 
-  get port(): number {
-    return this.#socket.address().port;
-  }
-
-  #respond(packet: Buffer): Buffer | undefined {
-    const labels: string[] = [];
-    let at = HEADER_BYTES;
-    for (; packet[at]! > 0; at += packet[at]! + 1)
-      labels.push(packet.toString("latin1", at + 1, at + 1 + packet[at]!));
-    const type = packet.readUInt16BE(at + 1);
-    const query = `${TYPES[type]} ${labels.join(".")}`;
-    this.queries.push(query);
-    const reply = this.reply(query);
-    if (reply === "silence") return undefined;
-    const records = typeof reply === "object" ? reply : [];
-    const status = reply === undefined ? 3 : reply === "failure" ? 2 : 0;
-    const answers = records.map((text) => {
-      const data = recordData(TYPES[type]!, text);
-      // The name is a pointer to the question's, and the TTL is a minute.
-      return Buffer.concat([words(0xc000 + HEADER_BYTES, type, 1, 0, 60, data.length), data]);
+  #respond({ id, name, type, isTcp }: ReceivedQuery): Buffer[] {
+    this.queries.push(`${type} ${name}`);
+    const reply = this.reply(`${type} ${name}`, isTcp);
+    if (reply === "silence") return [];
+    const head = { type: "response" as const, id, questions: [{ name, type }] };
+    if (typeof reply === "string") {
+      const answers: packet.Answer[] =
+        reply === "truncated" ? [{ name, type: "TXT", data: "x" }] : [];
+      const message = packet.encode({ ...head, flags: FLAGS[reply], answers });
+      return [message.subarray(0, message.length - answers.length)];
+    }
+    const answers = reply?.map((text): packet.Answer => {
+      if (type !== "SRV") return { name, type, data: text };
+      const [priority, weight, port, target] = text.split(" ") as [string, string, string, string];
+      return { name, type, data: { priority: +priority, weight: +weight, port: +port, target } };
     });
-    const header = words(packet.readUInt16BE(0), 0x8180 + status, 1, records.length, 0, 0);
-    return Buffer.concat([header, packet.subarray(HEADER_BYTES, at + 5), ...answers]);
+    return [
+      packet.encode({ ...head, flags: packet.RECURSION_AVAILABLE | (reply ? 0 : 3), answers }),
+    ];
   }
-}
-
-function words(...values: number[]): Buffer {
-  return Buffer.from(values.flatMap((value) => [value >> 8, value & 0xff]));
-}
-
-function recordData(type: string, text: string): Buffer {
-  if (type === "A") return Buffer.from(text.split(".").map(Number));
-  if (type === "AAAA") return Buffer.from(text, "hex");
-  const fields = text.split(" ");
-  const name = fields.pop()!.split(".");
-  const labels = name.map((label) => String.fromCharCode(label.length) + label).join("");
-  return Buffer.concat([words(...fields.map(Number)), Buffer.from(`${labels}\0`, "latin1")]);
 }
 
 type ResolverFiles = Partial<Record<"resolv.conf" | "nsswitch.conf" | "hosts", string>>;
@@ -101,8 +144,8 @@ export function resolverFor(
   const write = (texts: ResolverFiles): void => {
     for (const [name, text] of Object.entries(texts)) writeFileSync(join(directory, name), text);
   };
-  write({ "resolv.conf": "nameserver 127.0.0.1\nsearch .\n", ...files });
-  return { resolver: new NameResolver(directory, port), write };
+  write({ "resolv.conf": "nameserver 127.0.0.1\ndomain .\n", ...files });
+  return { resolver: new NameResolver({ directory, port }), write };
 }
 
 /** Sends all lookups of this process to a new name server, until the test ends. */
@@ -113,7 +156,8 @@ export async function mockDns(
 ): Promise<NameServer> {
   const server = await NameServer.start(t, reply);
   const { resolver } = resolverFor(server, files);
-  for (const method of ["lookupHost", "lookupHostOrStale", "isUnanswered", "lookupNames"] as const)
+  const lookups = ["lookupHost", "lookupHostOrStale", "lookupNames", "lookupSrv"] as const;
+  for (const method of [...lookups, "isUnanswered"] as const)
     t.mock.method(systemResolver(), method, resolver[method].bind(resolver));
   return server;
 }

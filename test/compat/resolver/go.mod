@@ -1,0 +1,3 @@
+module quorate/test/compat/resolver
+
+go 1.26.0
