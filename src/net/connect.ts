@@ -16,7 +16,7 @@ import { endLoan } from "../base/loans.ts";
 import { DnsError, TIMED_OUT } from "./dns-query.ts";
 import { nodeTls } from "./lazy-node.ts";
 import { certificateFromDer } from "./pem.ts";
-import { systemResolver } from "./resolver.ts";
+import { type NameResolver, systemResolver } from "./resolver.ts";
 import { serverChainError } from "./tls/chains.ts";
 
 /** Idle time before TCP keepalive probes detect a host that has vanished. etcd uses the same. */
@@ -36,7 +36,9 @@ const ADDRESS_ATTEMPT_MS = 1000;
  */
 const SETUP_EVENTS: readonly (string | symbol)[] = ["lookup", "connect", "secure"];
 
-export type Target = { readonly host: string; readonly port: number } | { readonly path: string };
+export type Target =
+  | { readonly host: string; readonly port: number; readonly resolver?: NameResolver }
+  | { readonly path: string };
 
 export interface DialTls {
   /** Default: no client certificate. */
@@ -123,7 +125,8 @@ export function connectSocket(target: Target, options: ConnectOptions = {}): Soc
     socket.destroy(error);
   };
   try {
-    const lookup = socketLookup({ signal: closed.signal, onThrow: fail });
+    const resolver = "host" in target ? target.resolver : undefined;
+    const lookup = socketLookup({ resolver, signal: closed.signal, onThrow: fail });
     const route =
       "path" in target ? { path: target.path } : tcpOptions(target, localAddress, lookup);
     const input = onData !== undefined && SUPPORTS_ONREAD ? { onread: onreadOptions(onData) } : {};
@@ -146,13 +149,15 @@ export function connectSocket(target: Target, options: ConnectOptions = {}): Soc
 }
 
 interface LookupOptions {
+  /** Default: the resolver for this host's files. */
+  readonly resolver?: NameResolver | undefined;
   readonly signal?: AbortSignal;
   /** Receives the exceptions of Node's callback, which goes on to connect. */
   readonly onThrow?: (error: unknown) => void;
 }
 
 /** Returns the `lookup` option for a socket, or for a library that opens its own sockets. */
-export function socketLookup({ signal, onThrow }: LookupOptions = {}): LookupFunction {
+export function socketLookup({ resolver, signal, onThrow }: LookupOptions = {}): LookupFunction {
   return (name, { all, family }, done) => {
     const useAddresses = (addresses: readonly string[]): void => {
       const found = addresses.map((address) => ({ address, family: isIP(address) }));
@@ -161,7 +166,7 @@ export function socketLookup({ signal, onThrow }: LookupOptions = {}): LookupFun
       if (all === true) done(null, found);
       else done(null, first.address, first.family);
     };
-    const lookup = async () => systemResolver().lookupHostOrStale(name, signal);
+    const lookup = async () => (resolver ?? systemResolver()).lookupHostOrStale(name, signal);
     // Without `onThrow`, the exception is as fatal as it would be in a callback of Node's own.
     void lookup()
       .then(useAddresses, (error: Error) => done(externalError(error), ""))

@@ -16,11 +16,13 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { generateIdentity, identityToRecipient } from "age-encryption";
+import packet from "dns-packet";
 import { WebSocket } from "ws";
 import { stringify } from "yaml";
 import { ON_DEMAND_BUNDLES } from "../../tools/bundle.ts";
 import { addonFiles, hostArchitecture } from "../../tools/release/binaries.ts";
 import { stockBinaries } from "../../tools/stock.ts";
+import { serveDns } from "../support/net/name-server.ts";
 import { consecutivePorts } from "../support/ports.ts";
 import { IS_RELEASE, programPath } from "../support/programs.ts";
 import { startS3Server } from "../support/s3-server.ts";
@@ -85,7 +87,7 @@ const RESTRICTIONS: Readonly<Record<string, Restriction>> = {
 assert.ok(IS_RELEASE, "set QUORATE_PROGRAMS to the output of npm run release -- --programs");
 assert.equal(
   ON_DEMAND_BUNDLES.join(" ").replaceAll(".cjs", ""),
-  "backup-destination self-cert tracing backup-worker bulk-worker passwords",
+  "backup-destination self-cert tracing dns-message backup-worker bulk-worker passwords",
   "the scenario must use every bundle",
 );
 
@@ -100,6 +102,11 @@ collector.on("stream", (stream) => {
   traceCount++;
   stream.on("error", () => {}).resume();
   stream.respond({ "content-type": "application/grpc", "grpc-status": 0 }, { endStream: true });
+});
+const nameServer = await serveDns({}, ({ id, name, type }) => {
+  const answers = type === "A" ? [{ name, type, data: "127.0.0.1" }] : [];
+  const [flags, questions] = [packet.RECURSION_AVAILABLE, [{ name, type }]];
+  return { messages: [packet.encode({ type: "response", id, flags, questions, answers })] };
 });
 const machine = await Machine.start(join(root, "restricted"), cachedDebianRoot("bookworm"), "host");
 const shell = (commands: string): Promise<string> => machine.runConcurrently(commands);
@@ -136,8 +143,8 @@ class Service {
       "enable-grpc-gateway": true,
       "enable-pprof": true,
       "enable-distributed-tracing": true,
-      // A host name makes glibc load its resolver.
-      "distributed-tracing-address": `localhost:${port + 3}`,
+      // The member must query our name server.
+      "distributed-tracing-address": `dns://127.0.0.1:${nameServer.port}/otel.test.:${port + 3}`,
       "distributed-tracing-sampling-rate": 1e6,
       ...(this.#isQuorate && { "scrub-interval": 2e9 }),
       ...(this.#hasBackups && {
@@ -282,5 +289,6 @@ for (const name of names) {
 }
 machine.stop();
 collector.close();
+nameServer.close();
 await s3.stop();
 rmSync(root, { recursive: true });

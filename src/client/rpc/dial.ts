@@ -55,9 +55,10 @@ export interface ClientOptions {
    * uses it to identify itself to a member that is still starting.
    */
   readonly initialPing?: Uint8Array | undefined;
-  /** For tests: a simulated clock, random source and connections. */
+  /** For tests: a simulated clock and random source. */
   readonly clock?: Clock | undefined;
   readonly random?: Jitter | undefined;
+  /** Opens the connections instead, for tests and for addresses that are no etcd endpoints. */
   readonly connect?: ((endpoint: Endpoint) => Connection) | undefined;
 }
 

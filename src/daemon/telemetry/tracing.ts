@@ -45,7 +45,10 @@ import { KeyedMap } from "../../base/keyed-map.ts";
 import type { Logger } from "../../base/log.ts";
 import type { CallEngine, UnaryMethod } from "../../client/rpc/call-engine.ts";
 import { dial } from "../../client/rpc/dial.ts";
+import { usesTls } from "../../client/rpc/endpoint.ts";
 import type { TracingConfig } from "../../config/flags.ts";
+import { Channel } from "../../net/grpc/client.ts";
+import { NameResolver } from "../../net/resolver.ts";
 import { hasTooManyTxnElements, parseWatchRequest } from "../../wire/element-limits.ts";
 import {
   decodeDeleteRangeRequest,
@@ -69,6 +72,7 @@ import type { Caller, Method, MethodTable, StreamCall } from "../../wire/rpc.ts"
 import { Code, type RpcError } from "../../wire/status.ts";
 import { codeName } from "../../wire/status-text.ts";
 import type { Environment } from "../config/environment.ts";
+import { parseCollectorTarget } from "./collector-target.ts";
 import { type OtelSettings, readOtelSettings } from "./otel-environment.ts";
 
 const MILLION = 1e6;
@@ -448,12 +452,17 @@ class CollectorExporter implements SpanExporter {
     this.#timeoutMs = timeoutMs ?? EXPORT_TIMEOUT_MS;
     this.#address = address;
     this.#log = log;
-    this.#client = dial({
-      endpoints: [address],
-      tls,
-      metadata: headers,
-      maxReceiveBytes: MAX_RESPONSE_BYTES,
-    });
+    const { endpoint, nameServer } = parseCollectorTarget(address);
+    const resolver =
+      nameServer && new NameResolver({ nameServer: nameServer.host, port: nameServer.port });
+    const connect = (): Channel =>
+      new Channel({
+        address: { ...endpoint.address, ...(resolver && { resolver }) },
+        authority: endpoint.authority,
+        tls: usesTls(endpoint.text, tls) ? (tls ?? {}) : undefined,
+        maxReceiveBytes: MAX_RESPONSE_BYTES,
+      });
+    this.#client = dial({ endpoints: [address], metadata: headers, connect });
   }
 
   export(spans: ReadableSpan[], done: (result: ExportResult) => void): void {

@@ -8,6 +8,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { encodePutRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
+import { NameServer } from "../../support/net/name-server.ts";
 import { freePorts } from "../../support/ports.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { InProcessMember } from "../security/in-process-member.ts";
@@ -15,7 +16,11 @@ import { makeTracedCalls, TestCollector, TRACES } from "./collector.ts";
 
 const root = temporaryDirectory("tracing");
 
-async function trace(rate: number, use: (endpoint: string) => Promise<void>) {
+async function trace(
+  rate: number,
+  use: (endpoint: string) => Promise<void>,
+  targetOf = (address: string) => address,
+) {
   const collector = await TestCollector.start();
   const ports = await freePorts();
   const [url, peer] = [ports.client, ports.peer].map((port) => `http://127.0.0.1:${port}`);
@@ -28,7 +33,7 @@ async function trace(rate: number, use: (endpoint: string) => Promise<void>) {
     `--listen-peer-urls=${peer}`,
     `--initial-advertise-peer-urls=${peer}`,
     "--enable-distributed-tracing",
-    `--distributed-tracing-address=${collector.address}`,
+    `--distributed-tracing-address=${targetOf(collector.address)}`,
     `--distributed-tracing-sampling-rate=${rate}`,
     "--distributed-tracing-instance-id=m1",
   ]);
@@ -45,6 +50,16 @@ async function trace(rate: number, use: (endpoint: string) => Promise<void>) {
 test("a call is traced with its child spans and without values", async () => {
   const collector = await trace(1_000_000, makeTracedCalls);
   assert.deepEqual([...collector.resources], ['service.instance.id="m1" service.name="etcd"']);
+  assert.equal(collector.table(), readFileSync(TRACES, "utf8"));
+});
+
+test("the address may be a gRPC target that names its own name server", async (t) => {
+  const server = await NameServer.start(t, (query) =>
+    query === "A otel.test" ? ["127.0.0.1"] : [],
+  );
+  const targetOf = (address: string) =>
+    `dns://127.0.0.1:${server.port}/${address.replace("127.0.0.1", "otel.test.")}`;
+  const collector = await trace(1_000_000, makeTracedCalls, targetOf);
   assert.equal(collector.table(), readFileSync(TRACES, "utf8"));
 });
 
