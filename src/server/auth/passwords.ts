@@ -39,7 +39,7 @@ const MAX_CACHED_PASSWORDS = 10_000;
  * Maximum length of a new password: bcrypt ignores all further bytes.
  * @fixed bcrypt defines it.
  */
-export const MAX_PASSWORD_BYTES = 72;
+const MAX_PASSWORD_BYTES = 72;
 
 /** Returns the password that a file or a variable holds, without final newlines. */
 export function passwordFromText(text: string): string | Error {

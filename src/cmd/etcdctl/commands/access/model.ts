@@ -20,7 +20,7 @@ export interface Permission {
 /** A role's permissions, one for each range, by `rangeId`. */
 export type Permissions = ReadonlyMap<string, Permission>;
 
-export function rangeId({ key, rangeEnd }: Omit<Permission, "access">): string {
+function rangeId({ key, rangeEnd }: Omit<Permission, "access">): string {
   return `${key.length}:${key}${rangeEnd}`;
 }
 
