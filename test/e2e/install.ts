@@ -74,10 +74,7 @@ function checkPriority(machine: Machine): void {
   const output = machine.run(`priorities() { systemctl restart etcd
       cut -d " " -f 19 /proc/"$(systemctl show --value --property MainPID etcd)"/task/*/stat | sort -u; }
     priorities
-    mkdir /run/systemd/system/etcd.service.d
-    printf '[Service]\\nLimitNICE=0\\n' >/run/systemd/system/etcd.service.d/limit.conf
-    systemctl daemon-reload; priorities
-    rm -r /run/systemd/system/etcd.service.d; systemctl daemon-reload`);
+    mount --bind /bin/false /usr/bin/renice; priorities; umount /usr/bin/renice`);
   assert.equal(output, "-5\n0\n");
 }
 

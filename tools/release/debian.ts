@@ -23,7 +23,7 @@ import { debianMaintainer } from "./stamp.ts";
 const VERSION = `${ETCD_VERSION}+quorate${PRODUCT_VERSION}`;
 
 // Nice=-5 would be simpler, but older versions of systemd then fail the unit wherever the priority
-// cannot be raised, as in an unprivileged container. They do tolerate a limit that they cannot set.
+// cannot be raised, as in an unprivileged container.
 const SERVICE = `[Unit]
 Description=etcd - highly-available key value store (Quorate)
 Documentation=file:/usr/share/doc/etcd-server/README.md
@@ -44,8 +44,7 @@ RestartSec=1
 Environment=WATCHDOG_USEC=60000000
 LimitNOFILE=65536
 # Raise the priority of all threads to -5 where the host allows it.
-LimitNICE=25
-ExecStartPost=-/usr/bin/renice -5 -g $MAINPID
+ExecStartPost=-+/usr/bin/renice -5 -g $MAINPID
 # MemoryDenyWriteExecute=yes is not supported, because V8's JIT compiler needs executable memory.
 
 [Install]
@@ -67,7 +66,7 @@ const PIN_FILE = "etc/apt/preferences.d/quorate";
  */
 const PIN = `Explanation: Keeps apt from replacing Quorate with a newer etcd-server of the distribution.
 Package: etcd-server
-Pin: version *+quorate*
+Pin: version /quorate/
 Pin-Priority: 999
 `;
 
