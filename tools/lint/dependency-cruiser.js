@@ -63,6 +63,7 @@ const PACKAGES = {
   "agent-base": "daemon/backup/s3-agent.ts",
   bcryptjs: "(daemon/passwords|state/auth)/",
   diff: "console/",
+  "dns-packet": "net/dns-message.ts",
   "http-proxy-agent": "daemon/backup/s3-agent.ts",
   "https-proxy-agent": "daemon/backup/s3-agent.ts",
   koffi: "io/",
