@@ -477,12 +477,15 @@ test("status shows how far back history goes, with a notice while that is too sh
   assert.doesNotMatch((await cluster.status.run()).out, /NOTICE/);
 });
 
-test("a defragmentation that has no effect is retried with exponential backoff", () => {
+test("a defragmentation that has no effect is retried with exponential backoff during writes", () => {
   const cluster = start(1);
   cluster.member(1).backend.defragment = (done) => done(null);
   write(cluster, 0.7);
   compactAll(cluster);
-  cluster.world.runFor(60 * MINUTE_MS);
+  for (let minute = 0; minute < 60; minute++) {
+    cluster.put(cluster.member(1), "tick", "");
+    cluster.world.runFor(MINUTE_MS);
+  }
   const { length } = resultsOf(cluster).filter((result) => result === "defragment done");
   assert.ok(length >= 5 && length <= 9, `${length}`);
 });
@@ -586,4 +589,20 @@ test("WAL segments that were obsolete before a restart are purged after it", () 
   cluster.world.runFor(MINUTE_MS);
   const paths = [...cluster.diskOf(1).contentsOf("/data").keys()];
   assert.equal(paths.filter((path) => path.endsWith(".wal")).length, 5);
+});
+
+test("a defragmentation without gain is not repeated until the data changes", () => {
+  const cluster = start(1, autoMaintenanceOptions(4 << 20));
+  const { events } = cluster.member(1).maintenance.scheduler.auto;
+  // The free pages between such values are too few to hold another one.
+  write(cluster, 5.5, 1, 100_000);
+  cluster.world.runFor(10 * MINUTE_MS);
+  const { action, bytesBefore, bytesAfter } = events.at(-1)!;
+  assert.deepEqual([action, bytesAfter], ["defragment", bytesBefore]);
+  const { length } = events;
+  cluster.world.runFor(60 * MINUTE_MS);
+  assert.equal(events.length, length);
+  compactAll(cluster);
+  cluster.world.runFor(2 * MINUTE_MS);
+  assert.ok(events.at(-1)!.bytesAfter < bytesBefore / 2);
 });

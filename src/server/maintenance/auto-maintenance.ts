@@ -51,10 +51,12 @@ import {
   bytesToExpire,
   HISTORY_WINDOW_MS,
   type HistoryNeeds,
+  isStalemate,
   type PolicyInputs,
   RULES,
   type Rule,
   revisionToEvict,
+  wasObstructed,
 } from "./policy.ts";
 import { Retention } from "./retention.ts";
 
@@ -228,11 +230,13 @@ export class AutoMaintenance {
         futileRuns = 0;
         if (rule.restMs !== undefined) yield* sleep(clock, rule.restMs);
       } else {
+        const needsChange = result === "done" && !wasObstructed(before, after);
         yield* race([
           sleep(clock, backoffMs(rule.timing, futileRuns + 1)),
           this.#changed.until(() => rule.endsBackoff?.(after, policyInputs()) === true),
         ]);
         if (result !== "skipped") futileRuns++;
+        if (needsChange) yield* this.#changed.until(() => !isStalemate(before, policyInputs()));
       }
     }
   }

@@ -22,6 +22,8 @@ function inputsOf(given: Partial<PolicyInputs>): PolicyInputs {
     refillBytes: 0,
     mustShrink: false,
     isReserveShort: false,
+    isPinned: false,
+    canRepack: () => true,
     role: "leader",
     canCompact: true,
     hasExpiredHistory: () => true,

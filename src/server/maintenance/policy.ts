@@ -61,6 +61,10 @@ export interface PolicyInputs {
   readonly mustShrink: boolean;
   /** See `DiskBudgets.isReserveShort`. */
   readonly isReserveShort: boolean;
+  /** True while a snapshot or another reader keeps pages from being reused. */
+  readonly isPinned: boolean;
+  /** Queries the disk. See `Backend.canRepack`. */
+  readonly canRepack: () => boolean;
   readonly role: "leader" | "follower" | "leaderless";
   /** False on a learner, during a compaction, or if nothing is left to compact. */
   readonly canCompact: boolean;
@@ -135,6 +139,25 @@ export const RULES: readonly Rule[] = [
       reasonToRepack(after) !== undefined || after.inUseBytes > PROGRESS_RATIO * before.inUseBytes,
   },
 ];
+
+/** Reports whether a defragmentation has met an obstacle that can disappear without a write. */
+export function wasObstructed(before: PolicyInputs, after: PolicyInputs): boolean {
+  return before.isPinned || after.isPinned || after.isReserveShort || !after.canRepack();
+}
+
+/**
+ * Reports whether a defragmentation that began at `before` has gained nothing, and would find the
+ * same file again now. Free pages can be unusable for good, for example between large values.
+ */
+export function isStalemate(before: PolicyInputs, now: PolicyInputs): boolean {
+  return (
+    now.fileBytes === before.fileBytes &&
+    now.mustShrink === before.mustShrink &&
+    now.liveBytes === before.liveBytes &&
+    now.historyBytes === before.historyBytes &&
+    now.inUseBytes > PROGRESS_RATIO * before.inUseBytes
+  );
+}
 
 function reasonToDisarm({ canDisarm, role, liveBytes }: PolicyInputs): string | undefined {
   if (!canDisarm || role === "leaderless") return undefined;

@@ -116,6 +116,8 @@ export class MaintenanceScheduler {
       refillBytes: (recentBytes * HISTORY_WINDOW_MS) / WRITE_RATE_WINDOW_MS,
       mustShrink: budget.mustShrink,
       isReserveShort: budget.isReserveShort,
+      isPinned: backend.readTxCount > 1,
+      canRepack: () => backend.canRepack,
       role: raft.isLeader ? "leader" : raft.lead === 0n ? "leaderless" : "follower",
       // A standby's limits must not cost the voters their history.
       canCompact:
