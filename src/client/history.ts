@@ -1,35 +1,27 @@
-// Reconstructs the history of a key from etcd's API. etcdctl and the console share this module, so
-// it uses neither Node.js nor the DOM.
+// Reconstructs the history of a key. etcdctl and the console share this module, so it uses neither
+// Node.js nor the DOM.
 //
 // Reading a key at its mod revision minus one returns its previous version, so the history is
 // walked backward until it reaches the compaction revision. If the key does not exist at some
-// revision, it may have been deleted earlier. The API has no other way to find that deletion than
-// a watch that replays the whole retained history, which is expensive and therefore done only once.
+// revision, `Admin.Changes` finds the deletion before it. Each step is a request with a definite
+// response, so a page is either complete or fails.
 
+import { countOf, numberText } from "../base/english.ts";
 import { shellWord } from "../base/printable.ts";
 
-export interface Deletion {
-  /** One character per byte. */
-  readonly key: string;
-  readonly revision: number;
-}
-
-/** One response of a watch for deletions. */
-interface ReplayBatch {
-  /** If not 0, the watch was canceled, because its start is before this compaction revision. */
-  readonly compactRevision: number;
-  readonly deletions: readonly Deletion[];
-}
-
-/** Watches for deletions from `startRevision` on, and ends once it has caught up. */
-export type Replay = (startRevision: number) => AsyncIterable<ReplayBatch>;
-
 /** Access to one key. Errors must carry the server's message. */
-interface HistoryStore<Version> {
+export interface HistorySource<Version> {
   /** Returns undefined if the key does not exist at that revision. */
   read(revision: number): Promise<Version | undefined>;
   modRevisionOf(version: Version): number;
-  readonly replay: Replay;
+  sizeOf(version: Version): number;
+  /**
+   * Returns the key's newest deletion up to a revision, or 0 if the history has none. Returns
+   * undefined if the server is etcd, which cannot search for one.
+   */
+  lastDeletion(upTo: number): Promise<number | undefined>;
+  /** Returns 0 if nothing has been compacted. */
+  compactRevision(): Promise<number>;
 }
 
 export type HistoryEvent<Version> =
@@ -42,100 +34,135 @@ export type HistoryEvent<Version> =
     }
   | { readonly kind: "delete"; readonly revision: number };
 
-export type HistoryStep<Version> =
-  | HistoryEvent<Version>
-  /** The next step starts the replay, so a caller that wants to avoid its cost can stop here. */
-  | { readonly kind: "replay" }
-  /** Always the last step. `compactRevision` is 0 if no part of the history has been compacted. */
-  | { readonly kind: "end"; readonly compactRevision: number };
+/** Why a page of history ends. */
+export type HistoryEnd =
+  /** The page is full. The next one begins at `upTo`, and is not empty. */
+  | { readonly kind: "limit"; readonly upTo: number }
+  /** The page has every change after `HistoryBounds.after`. */
+  | { readonly kind: "bound" }
+  /** `revision` is 0 if nothing has been compacted, so that the history is complete. */
+  | { readonly kind: "compaction"; readonly revision: number }
+  /** There may be an earlier deletion, which etcd cannot find. */
+  | { readonly kind: "unknown" };
 
-/** Yields what happened to a key up to `revision`, newest first. */
-export async function* walkHistory<Version>(
-  store: HistoryStore<Version>,
-  revision: number,
-): AsyncGenerator<HistoryStep<Version>, void> {
-  let replayed: ReplayedDeletions | undefined;
-  for (let at = revision; ; ) {
-    let version: Version | undefined;
-    try {
-      version = await store.read(at);
-    } catch (error) {
-      if (!/has been compacted/.test((error as Error).message)) throw error;
-      // The watch may reach a member that has not applied the compaction yet.
-      const compactRevision = Math.max(at + 1, await findCompactRevision(store.replay));
-      yield { kind: "end", compactRevision };
-      return;
+export interface HistoryPage<Version> {
+  /** Newest first. */
+  readonly events: readonly HistoryEvent<Version>[];
+  readonly end: HistoryEnd;
+}
+
+export interface HistoryBounds {
+  readonly upTo: number;
+  /** Only later changes are listed. Default: 0. */
+  readonly after?: number;
+  readonly maxEvents: number;
+  /** The page ends with the version that reaches this total size. Default: no limit. */
+  readonly maxBytes?: number;
+}
+
+export function isCompacted(error: unknown): boolean {
+  return /has been compacted/.test((error as Error).message);
+}
+
+/** Returns what happened to a key. Rejects with the source's errors. */
+export async function readHistory<Version>(
+  source: HistorySource<Version>,
+  { upTo, after = 0, maxEvents, maxBytes = Number.POSITIVE_INFINITY }: HistoryBounds,
+): Promise<HistoryPage<Version>> {
+  const events: HistoryEvent<Version>[] = [];
+  let sizeBytes = 0;
+  for (let at = upTo; at > after; at = events.at(-1)!.revision - 1) {
+    const event = await lastEvent(source, at);
+    if (event.kind === "compaction" || event.kind === "unknown") {
+      const isCovered = after > 0 && event.kind === "compaction" && event.revision <= after;
+      return { events, end: isCovered ? { kind: "bound" } : event };
     }
+    if (event.revision <= after) break;
+    if (events.length >= maxEvents || sizeBytes >= maxBytes) {
+      return { events, end: { kind: "limit", upTo: at } };
+    }
+    events.push(event);
+    if (event.kind === "put") sizeBytes += source.sizeOf(event.version);
+  }
+  return { events, end: { kind: "bound" } };
+}
+
+/** Returns the key's newest change up to a revision, or why there is none. */
+async function lastEvent<Version>(
+  source: HistorySource<Version>,
+  upTo: number,
+): Promise<HistoryEvent<Version> | Extract<HistoryEnd, { kind: "compaction" | "unknown" }>> {
+  try {
+    const version = await source.read(upTo);
     if (version !== undefined) {
-      const modRevision = store.modRevisionOf(version);
-      yield { kind: "put", revision: modRevision, version, readRevision: at };
-      at = modRevision - 1;
-      continue;
+      return { kind: "put", revision: source.modRevisionOf(version), version, readRevision: upTo };
     }
-    if (replayed === undefined) {
-      yield { kind: "replay" };
-      replayed = await collectDeletions(store.replay);
-    }
-    const deletedAt = replayed.revisions.findLast((deletion) => deletion <= at);
-    if (deletedAt === undefined) {
-      yield { kind: "end", compactRevision: replayed.compactRevision };
-      return;
-    }
-    yield { kind: "delete", revision: deletedAt };
-    at = deletedAt - 1;
+    const revision = await source.lastDeletion(upTo);
+    if (revision === undefined) return { kind: "unknown" };
+    if (revision !== 0) return { kind: "delete", revision };
+    return { kind: "compaction", revision: await source.compactRevision() };
+  } catch (error) {
+    if (!isCompacted(error)) throw error;
+    // The second request may reach a member that has not applied the compaction yet.
+    return { kind: "compaction", revision: Math.max(upTo + 1, await source.compactRevision()) };
   }
 }
 
-/** Returns the command that undoes a revision. After a deletion, it leaves existing keys alone. */
+/** The samples before and after a revision. See `Admin.RevisionAt`. */
+export interface EnclosingSamples {
+  readonly revision: number;
+  readonly sampleUnixMs: number;
+  readonly nextRevision: number;
+  readonly nextSampleUnixMs: number;
+}
+
+/** Dates events, which must be newest first. The map's keys are their revisions. */
+export async function findTimes(
+  events: readonly { readonly revision: number }[],
+  samplesAround: (revision: number) => Promise<EnclosingSamples>,
+): Promise<Map<number, EnclosingSamples>> {
+  const times = new Map<number, EnclosingSamples>();
+  let samples: EnclosingSamples | undefined;
+  for (const { revision } of events) {
+    // One pair of samples often encloses the next revision too.
+    if (samples === undefined || revision <= samples.revision)
+      samples = await samplesAround(revision);
+    // A lagging member has not seen the revision yet.
+    if (revision <= samples.nextRevision) times.set(revision, samples);
+  }
+  return times;
+}
+
+/**
+ * Returns the command that undoes a revision. If that only deleted keys, the command leaves the
+ * existing ones alone.
+ */
 export function revertCommandText(
   prefix: string,
-  { revision, deletes }: { readonly revision: number; readonly deletes: number },
+  { revision, puts }: { readonly revision: number; readonly puts: number },
 ): string {
-  const flags = `--to-revision ${revision - 1}${deletes > 0 ? " --only restore" : ""}`;
+  const flags = `--to-revision ${revision - 1}${puts === 0 ? " --only restore" : ""}`;
   const word = shellWord(prefix);
   return `etcdctl revert ${prefix.startsWith("-") ? `${flags} -- ${word}` : `${word} ${flags}`}`;
 }
 
-/** Explains the "end" step of a history. */
+/** Explains why a history ends. `compactRevision` is 0 if nothing has been compacted. */
 export function historyEndText(compactRevision: number): string {
   return compactRevision === 0
     ? "There are no earlier changes."
     : `The history was compacted at revision ${compactRevision}, so only a backup can have earlier changes.`;
 }
 
-/** Yields the responses of `replay` for all of the history that has not been compacted. */
-export async function* replayRetained(replay: Replay): AsyncGenerator<ReplayBatch, void> {
-  for (let startRevision = 1; startRevision !== 0; ) {
-    const batches = replay(startRevision);
-    startRevision = 0;
-    for await (const batch of batches) {
-      yield batch;
-      startRevision = batch.compactRevision;
-      if (startRevision !== 0) break;
-    }
-  }
-}
-
-interface ReplayedDeletions {
-  /** Ascending. */
-  readonly revisions: readonly number[];
+/** Says what a list from `Admin.DeletedKeys` covers. */
+export function deletedKeysText(list: {
+  readonly keys: readonly unknown[];
+  readonly count: number;
   readonly compactRevision: number;
-}
-
-async function collectDeletions(replay: Replay): Promise<ReplayedDeletions> {
-  let revisions: number[] = [];
-  let compactRevision = 0;
-  for await (const batch of replayRetained(replay)) {
-    // A compaction that overtakes the replay leaves a gap after the deletions found so far.
-    if (batch.compactRevision !== 0) [revisions, compactRevision] = [[], batch.compactRevision];
-    for (const { revision } of batch.deletions) revisions.push(revision);
-  }
-  return { revisions, compactRevision };
-}
-
-async function findCompactRevision(replay: Replay): Promise<number> {
-  for await (const { compactRevision } of replay(/* startRevision */ 1)) {
-    if (compactRevision !== 0) return compactRevision;
-  }
-  return 0;
+}): string {
+  const { keys, count, compactRevision } = list;
+  return [
+    `${countOf(count, "deleted key")} still in history.`,
+    ...(keys.length < count ? [`The latest ${numberText(keys.length)} are listed.`] : []),
+    ...(compactRevision > 0 ? [historyEndText(compactRevision)] : []),
+  ].join(" ");
 }

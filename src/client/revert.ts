@@ -311,10 +311,16 @@ export function planSections(plan: RevertReport): ReportSection[] {
   return reportSections(plan, OUTCOME_TEXTS);
 }
 
-/** Returns the sections for skipped keys that the plan did not predict. */
-export function unplannedSkipSections(plan: RevertReport, result: RevertReport): ReportSection[] {
-  return planSections(result).filter(
-    ({ outcome }) => !isAction(outcome) && result[outcome].count > plan[outcome].count,
+/** Returns the sections for the keys that a revert has not written. */
+export function skipSections(result: RevertReport): ReportSection[] {
+  return planSections(result).filter(({ outcome }) => !isAction(outcome));
+}
+
+/** Says what is left to do if a compaction has interrupted a revert. */
+export function compactedText(targetRevision: number): string {
+  return (
+    `The cluster no longer has revision ${targetRevision}, so only a continuous backup can ` +
+    `complete the revert, through etcdctl revert --to-revision=${targetRevision}.`
   );
 }
 

@@ -2,6 +2,8 @@
 // 64-bit integers are strings, bytes are base64, and zero values are omitted. proto/quorate.proto
 // and proto/rpc.proto document the fields.
 
+import { bytesOf } from "./value-text.ts";
+
 export type Int64 = string | undefined;
 
 export function toNumber(value: Int64 | number): number {
@@ -16,8 +18,8 @@ export function decodeKey(base64: string | undefined): string {
   return atob(base64 ?? "");
 }
 
-export function decodeBytes(base64: string | undefined): Uint8Array {
-  return Uint8Array.from(atob(base64 ?? ""), (character) => character.charCodeAt(0));
+export function decodeBytes(base64: string | undefined): Uint8Array<ArrayBuffer> {
+  return bytesOf(atob(base64 ?? ""));
 }
 
 /** Formats a member, cluster or lease ID as etcdctl does. */
@@ -182,8 +184,8 @@ export interface ActivityResponse {
 }
 
 export interface TimeWindow {
-  readonly after_unix_ms?: Int64;
-  readonly before_unix_ms: Int64;
+  readonly after_unix_ms?: Int64 | number;
+  readonly before_unix_ms: Int64 | number;
 }
 
 export interface Change {

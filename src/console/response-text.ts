@@ -14,48 +14,27 @@ export class ResponseTooLargeError extends Error {
 
 type Body = ReadableStream<Uint8Array> | null;
 
+interface ReadOptions {
+  readonly maxBytes?: number;
+  /** Called for each chunk that arrives. */
+  readonly onData?: () => void;
+}
+
 /** @throws ResponseTooLargeError, or the error of the stream */
-export async function readText(body: Body, maxBytes: number = MAX_RESPONSE_BYTES): Promise<string> {
+export async function readText(
+  body: Body,
+  { maxBytes = MAX_RESPONSE_BYTES, onData }: ReadOptions = {},
+): Promise<string> {
   let text = "";
   let sizeBytes = 0;
   const decoder = new TextDecoder();
   for await (const chunk of chunksOf(body)) {
+    onData?.();
     sizeBytes += chunk.length;
     if (sizeBytes > maxBytes) throw new ResponseTooLargeError(maxBytes);
     text += decoder.decode(chunk, { stream: true });
   }
   return text + decoder.decode();
-}
-
-const NEWLINE = 0x0a;
-
-/**
- * Yields the lines that each chunk completes, which may be none. The limit applies to each line.
- *
- * @throws ResponseTooLargeError, or the error of the stream
- */
-export async function* readLines(
-  body: Body,
-  maxBytes: number = MAX_RESPONSE_BYTES,
-): AsyncGenerator<string[]> {
-  let line = "";
-  let sizeBytes = 0;
-  const decoder = new TextDecoder();
-  for await (const chunk of chunksOf(body)) {
-    const lines: string[] = [];
-    for (let start = 0; start < chunk.length; ) {
-      const end = chunk.indexOf(NEWLINE, start) + 1 || chunk.length;
-      sizeBytes += end - start;
-      if (sizeBytes > maxBytes) throw new ResponseTooLargeError(maxBytes);
-      line += decoder.decode(chunk.subarray(start, end), { stream: true });
-      if (chunk[end - 1] === NEWLINE) {
-        lines.push(line);
-        [line, sizeBytes] = ["", 0];
-      }
-      start = end;
-    }
-    yield lines;
-  }
 }
 
 /** Safari cannot iterate over a stream. Leaving the loop early ends the download. */

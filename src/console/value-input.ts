@@ -1,11 +1,11 @@
-// The formats in which a value can be typed. A textarea turns every CR into LF, so plain text
-// cannot express all bytes. Each of the other formats can.
+// The formats in which a value can be typed. A textarea turns every CR into LF, so a line break
+// stands for LF in "Text", and for CRLF in "CRLF text". Only the other formats can express all bytes.
 //
 // Values are strings with one character per byte.
 
 import { bytesOf, decodeText, escapeValue, parseKey, utf8ByteString } from "./value-text.ts";
 
-export const INPUT_FORMATS = ["Text", "Escaped", "Hex", "Base64"] as const;
+export const INPUT_FORMATS = ["Text", "CRLF text", "Escaped", "Hex", "Base64"] as const;
 export type InputFormat = (typeof INPUT_FORMATS)[number];
 
 /** The content of the editor's field. */
@@ -23,13 +23,19 @@ export function toInput(value: string, format: InputFormat): ValueInput | undefi
 /** Returns a value in the most readable format that can express it. */
 export function bestInput(value: string): ValueInput {
   const isText = decodeText(bytesOf(value)) !== undefined;
-  return toInput(value, "Text") ?? toInput(value, isText ? "Escaped" : "Hex")!;
+  return (
+    toInput(value, "Text") ??
+    toInput(value, "CRLF text") ??
+    toInput(value, isText ? "Escaped" : "Hex")!
+  );
 }
 
 function encode(value: string, format: InputFormat): string | undefined {
   switch (format) {
     case "Text":
       return value.includes("\r") ? undefined : decodeText(bytesOf(value));
+    case "CRLF text":
+      return /(?<!\r)\n/.test(value) ? undefined : encode(value.replaceAll("\r\n", "\n"), "Text");
     case "Escaped":
       return escapeValue(value);
     case "Hex":
@@ -50,6 +56,8 @@ export function parseInput({ format, text }: ValueInput): string | Error {
   switch (format) {
     case "Text":
       return utf8ByteString(text);
+    case "CRLF text":
+      return utf8ByteString(text).replaceAll("\n", "\r\n");
     case "Escaped":
       return text.replace(ESCAPE, "").includes("\\")
         ? new Error("A backslash must start \\\\, \\r, \\n, \\t, \\xff or \\u{200b}.")
@@ -70,18 +78,21 @@ export function parseInput({ format, text }: ValueInput): string | Error {
 }
 
 /**
- * Replaces `[start, end)` of a "Text" or "Escaped" input with text that has carriage returns. The
- * result is "Escaped", so that the field keeps them.
+ * Replaces `[start, end)` of a "Text", "CRLF text" or "Escaped" input with text that has carriage
+ * returns. The result has a format that keeps them. `cursor` is the position after the new text.
  */
 export function insertExactly(
   { format, text }: ValueInput,
   { start, end }: { readonly start: number; readonly end: number },
   inserted: string,
-): ValueInput {
-  const [head, tail] = [text.slice(0, start), text.slice(end)];
-  const escaped = (plain: string): string => escapeValue(utf8ByteString(plain));
-  return {
-    format: "Escaped",
-    text: format === "Text" ? escaped(head + inserted + tail) : head + escaped(inserted) + tail,
-  };
+): { readonly input: ValueInput; readonly cursor: number } {
+  const [head, tail, middle] = [text.slice(0, start), text.slice(end), utf8ByteString(inserted)];
+  if (format === "Escaped") {
+    const before = head + escapeValue(middle);
+    return { input: { format, text: before + tail }, cursor: before.length };
+  }
+  const bytesIn = (part: string): string => parseInput({ format, text: part }) as string;
+  const input = bestInput(bytesIn(head) + middle + bytesIn(tail));
+  const after = encode(bytesIn(tail), input.format) ?? tail;
+  return { input, cursor: input.text.length - after.length };
 }

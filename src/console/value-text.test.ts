@@ -7,6 +7,8 @@ import { diffValues, diffWithContext } from "./diff.ts";
 import { formatDate, formatTimestamp } from "./format.ts";
 import {
   availableFormats,
+  decodeUrlKey,
+  encodeUrlKey,
   formatKey,
   formatRange,
   formatValue,
@@ -74,6 +76,7 @@ test("formatted keys are escaped and parse back to the same bytes", () => {
   assert.equal(formatKey("a\x00\\\xff"), "a\\x00\\\\\\xff".replace("\\\\", "\\x5c"));
   assert.equal(formatKey("\xc3\xbc/\xe2\x80\xae"), "ü/\\u{202e}");
   assert.equal(formatKey("<script>"), "<script>");
+  assert.equal(formatKey(" a b  c\xc2\xa0d "), String.raw`\x20a b\x20\x20c\u{a0}d\x20`);
   const bytes = fc.uint8Array({ maxLength: 12 }).map((key) => Buffer.from(key).toString("latin1"));
   const texts = fc.string().map((key) => Buffer.from(key).toString("latin1"));
   fc.assert(
@@ -161,4 +164,15 @@ test("a range is formatted as a key, a prefix or an interval", () => {
   assert.equal(formatRange("a", "c"), "[a, c)");
   assert.equal(formatRange("a", "\0"), "[a, end)");
   assert.equal(formatRange("\0", "\0"), "all keys");
+});
+
+test("a key survives a URL, and a typed name means its UTF-8", () => {
+  const everyByte = String.fromCharCode(...Array.from({ length: 256 }, (_, byte) => byte));
+  assert.equal(
+    decodeUrlKey(new URL(`http://h/#${encodeUrlKey(everyByte)}`).hash.slice(1)),
+    everyByte,
+  );
+  for (const typed of ["/鍵/é%", "/%E9%8D%B5/%c3%a9%"]) {
+    assert.equal(decodeUrlKey(typed), Buffer.from("/鍵/é%").toString("latin1"));
+  }
 });

@@ -151,22 +151,29 @@ function hexDump(value: Uint8Array): string {
   return rows.join("\n");
 }
 
-/** Formats a key for display. Bytes that are not printable UTF-8 are escaped, as in \xff. */
+/**
+ * Formats a key for display, so that different keys look different. Bytes that are not printable
+ * UTF-8 are escaped, as in \xff, and so is a space unless it stands alone between other characters.
+ */
 export function formatKey(key: string): string {
-  const bytes = bytesOf(key);
-  const escapeControls = (text: string): string =>
-    // Invisible and bidirectional control characters could make one key look like another.
-    text.replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\\]/gu, (character) =>
+  return escapeInvisible(key).replace(/^ +| +$| {2,}/g, (spaces) => "\\x20".repeat(spaces.length));
+}
+
+/** These characters are invisible, look like a space, or change the direction of the text. */
+const INVISIBLE = /(?! )[\p{Cc}\p{Cf}\p{Z}\p{Default_Ignorable_Code_Point}\\]/gu;
+
+function escapeInvisible(byteText: string): string {
+  const bytes = bytesOf(byteText);
+  try {
+    return decodeUtf8(bytes, 0, bytes.length).replace(INVISIBLE, (character) =>
       character === "\\"
         ? "\\\\"
         : character < "\x80"
           ? hexEscape(character)
           : `\\u{${character.codePointAt(0)!.toString(16)}}`,
     );
-  try {
-    return escapeControls(decodeUtf8(bytes, 0, bytes.length));
   } catch {
-    return key.replace(/[^\x20-\x5b\x5d-\x7e]/g, hexEscape);
+    return byteText.replace(/[^\x20-\x5b\x5d-\x7e]/g, hexEscape);
   }
 }
 
@@ -174,11 +181,11 @@ const SHORT_ESCAPES: Readonly<Record<string, string>> = { "\\x0d": "\\r", "\\x09
 
 /**
  * Formats a value, given with one character per byte, so that every byte is visible. It is escaped
- * like a key, but keeps its lines.
+ * like a key, but keeps its lines and their indentation.
  */
 export function escapeValue(value: string): string {
   const escapeLine = (line: string): string =>
-    formatKey(line)
+    escapeInvisible(line)
       .replace(/\\\\|\\x0[9d]/g, (sequence) => SHORT_ESCAPES[sequence] ?? sequence)
       .replace(/ $/, "\\x20");
   return value.split("\n").map(escapeLine).join("\n");
@@ -219,12 +226,37 @@ export function utf8ByteString(text: string): string {
   return byteString(new TextEncoder().encode(text));
 }
 
+/** @fixed Well below the number of arguments that a call can have. */
+const CONVERSION_CHUNK_BYTES = 8192;
+
 /** Returns a string with one character per byte. */
 export function byteString(bytes: Uint8Array): string {
-  return Array.from(bytes, (byte) => String.fromCharCode(byte)).join("");
+  let text = "";
+  for (let at = 0; at < bytes.length; at += CONVERSION_CHUNK_BYTES) {
+    text += Reflect.apply(
+      String.fromCharCode,
+      null,
+      bytes.subarray(at, at + CONVERSION_CHUNK_BYTES),
+    );
+  }
+  return text;
 }
 
 /** The inverse of `byteString`. */
-export function bytesOf(text: string): Uint8Array {
-  return Uint8Array.from(text, (character) => character.charCodeAt(0));
+export function bytesOf(text: string): Uint8Array<ArrayBuffer> {
+  const bytes = new Uint8Array(text.length);
+  for (let at = 0; at < text.length; at++) bytes[at] = text.charCodeAt(at);
+  return bytes;
+}
+
+/** Encodes each byte of a key for a URL, as a browser encodes the UTF-8 of a name that is typed. */
+export function encodeUrlKey(key: string): string {
+  return key.replace(/[^\w.~-]/g, (byte) => `%${hexEscape(byte).slice(2).toUpperCase()}`);
+}
+
+/** The inverse of `encodeUrlKey`. Anything but an escape stands for itself. */
+export function decodeUrlKey(text: string): string {
+  return utf8ByteString(text).replace(/%([0-9a-f]{2})/gi, (_, hex: string) =>
+    String.fromCharCode(Number.parseInt(hex, 16)),
+  );
 }

@@ -72,8 +72,14 @@ for (const [name, program] of [
       await run("k"),
       /^3 .* updated +- +b\?\n2 .* created +- +a\n\nThere are no earlier/m,
     );
+    assert.match(
+      await run("", "--prefix", "--deleted-keys"),
+      /^7 .* k\n\n1 deleted key still in history.\n$/m,
+    );
+    await kv.compact({ revision: 3, physical: true });
+    assert.equal(await summary("k"), "7 DELETE, 6 c, 4 DELETE, 3 b\n, end 3");
     await kv.compact({ revision: 4, physical: true });
-    assert.equal(await summary("k"), "7 DELETE, 6 c, 4 DELETE, end 4");
+    assert.equal(await summary("k"), "7 DELETE, 6 c, end 4");
     await kv.compact({ revision: 7, physical: true });
     assert.equal(await summary("other"), "5 x, end 7");
     assert.match(

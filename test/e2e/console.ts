@@ -4,6 +4,8 @@
 //
 //   npm run test:e2e -- console [DIR]       also saves screenshots of all pages in DIR
 //   npm run test:e2e -- console --million   benchmarks a million keys; needs an idle machine
+//
+// With SCENARIOS=REGEXP, only the matching scenarios of console/ run.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -24,6 +26,7 @@ import { CertificateAuthority } from "../support/net/authority.ts";
 import { freePorts } from "../support/ports.ts";
 import { CLIENT_NAME, ProcessCluster } from "../support/process-cluster.ts";
 import { atIntervals, eventually, until } from "../support/until.ts";
+import { BACKUP_SCENARIOS } from "./console/backups.ts";
 import {
   type Browser,
   checkAccessibility,
@@ -45,6 +48,7 @@ import {
   step,
   TIMEOUT_MS,
 } from "./console/browser.ts";
+import { HISTORY_SCENARIOS } from "./console/history.ts";
 import { KEY_SCENARIOS } from "./console/keys.ts";
 import { millionKeys } from "./console/million.ts";
 import { OUTAGE_SCENARIOS } from "./console/outages.ts";
@@ -166,10 +170,9 @@ async function screenshotAllPages(browser: Browser, endpoint: string): Promise<v
 }
 
 async function readKeys(page: Page): Promise<void> {
-  // A malformed link opens the top of its page.
-  await navigate(page, "storage/%E2%82%AC");
-  await page.getByText("Usage by prefix").waitFor();
+  // A broken escape stands for itself.
   await navigate(page, "keys/at/%");
+  await page.getByText("This key does not exist.").waitFor();
   await page.locator(".entries").getByRole("link", { name: /^\// }).click();
   await page.getByText("registry/").click();
   await page.getByText("pods/").click();
@@ -697,8 +700,16 @@ const browser = await openBrowser();
 try {
   if (isMillion) await step("a key is found among a million", () => millionKeys(browser));
   else {
-    await runScenarios(browser);
-    for (const scenario of [...KEY_SCENARIOS, ...OUTAGE_SCENARIOS, ...SESSION_SCENARIOS]) {
+    const filter = process.env["SCENARIOS"];
+    if (filter === undefined) await runScenarios(browser);
+    const scenarios = [
+      KEY_SCENARIOS,
+      HISTORY_SCENARIOS,
+      BACKUP_SCENARIOS,
+      OUTAGE_SCENARIOS,
+      SESSION_SCENARIOS,
+    ];
+    for (const scenario of scenarios.flat().filter(({ name }) => name.match(filter ?? ""))) {
       await step(scenario.name, () => scenario.run(browser), scenario.expected);
     }
   }

@@ -11,8 +11,15 @@ interface PrefixProxy {
   close(): void;
 }
 
-/** `target` is a member's `HOST:PORT`. If it is down, the proxy responds with an HTML page. */
-export async function startPrefixProxy(prefix: string, target: string): Promise<PrefixProxy> {
+/**
+ * `target` is a member's `HOST:PORT`. If it is down, the proxy responds with an HTML page.
+ * `bodyDelayMs` returns the time between a response's headers and its body.
+ */
+export async function startPrefixProxy(
+  prefix: string,
+  target: string,
+  bodyDelayMs: (url: string) => number = () => 0,
+): Promise<PrefixProxy> {
   const server = createServer((incoming, response) => {
     const { url = "", method } = incoming;
     if (!url.startsWith(`/${prefix}/`)) {
@@ -22,7 +29,9 @@ export async function startPrefixProxy(prefix: string, target: string): Promise<
     const headers = { ...incoming.headers, "x-forwarded-for": "192.0.2.1" };
     const address = `http://${target}${url.slice(prefix.length + 1)}`;
     const outgoing = request(address, { method, headers, agent: false }, (reply) => {
-      pipeline(reply, response.writeHead(reply.statusCode!, reply.headers), () => {});
+      response.writeHead(reply.statusCode!, reply.headers).flushHeaders();
+      reply.on("error", () => response.destroy());
+      setTimeout(() => pipeline(reply, response, () => {}), bodyDelayMs(url));
     });
     outgoing.on("error", () => {
       if (!response.headersSent) response.writeHead(502).end("<h1>Bad Gateway</h1>");

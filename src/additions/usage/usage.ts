@@ -7,6 +7,7 @@ import { humanSize, percent } from "../../base/human-size.ts";
 import type { Steps } from "../../base/job.ts";
 import { KUBERNETES_PREFIX } from "../../base/kubernetes-prefix.ts";
 import { pushAll } from "../../base/lists.ts";
+import { breakDown, LARGEST_PREFIX_COUNT } from "../../base/prefix-breakdown.ts";
 import {
   COLUMN_COUNT,
   Column,
@@ -16,9 +17,6 @@ import {
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import type { SpaceUsage } from "../../state/mvcc/space-usage.ts";
 import { type FoldedPrefix, scanFoldedPrefixes } from "./folded-prefixes.ts";
-
-/** Number of prefixes to list in a warning. */
-const LARGEST_PREFIX_COUNT = 3;
 
 export interface PrefixRow {
   /** The node that counts the keys directly under the prefix. */
@@ -122,15 +120,18 @@ export function largestPrefixesText(
   space: SpaceUsage,
   column: typeof Column.LiveBytes | typeof Column.HistoryBytes,
 ): string {
-  const { tree } = space;
-  // Count only the keys directly in each node, because subtree totals would favor parent prefixes.
-  const bytesOf = ({ node }: PrefixRow): number => tree.counters[node * COLUMN_COUNT + column]!;
+  const bytesOf = ({ sums }: PrefixRow): number => sums[column]!;
   const rows = prefixRows(space, "", Number.POSITIVE_INFINITY, undefined)!;
-  return rows
-    .sort((a, b) => bytesOf(b) - bytesOf(a))
+  const parts = breakDown(rows, bytesOf, ({ prefix }) => prefix === "/").map((row) => ({
+    name: row.prefix,
+    bytes: bytesOf(row),
+  }));
+  const restBytes = parts.reduce((rest, { bytes }) => rest - bytes, bytesOf(rows[0]!));
+  return [...parts, { name: "(other keys)", bytes: restBytes }]
+    .sort((a, b) => b.bytes - a.bytes)
     .slice(0, LARGEST_PREFIX_COUNT)
-    .filter((row) => bytesOf(row) > 0)
-    .map((row) => `${row.prefix || "(no prefix)"} (${humanSize(bytesOf(row))})`)
+    .filter(({ bytes }) => bytes > 0)
+    .map(({ name, bytes }) => `${name} (${humanSize(bytes)})`)
     .join(", ");
 }
 

@@ -1,4 +1,5 @@
-// Reads a range of any size at one revision, for the tools and the client package.
+// Reads a range of any size at one revision, for the tools, the client package and the console.
+// It therefore does not use Node.js.
 //
 //   a first page, if the revision is not known ─► RangeStream ─► pages, if the stream fails
 //
@@ -6,11 +7,11 @@
 // continue after its last key. They are retried on other members, and report a lasting error.
 
 import { maxOf } from "../../base/lists.ts";
+import type { ResponseHeader } from "../../wire/generated/codecs/rpc.ts";
 import type { RangeRequestInit, RangeResponse } from "../../wire/generated/codecs/rpc-kv.ts";
 import { SortOrder } from "../../wire/generated/enums/rpc-kv.ts";
 import { RpcError } from "../../wire/status.ts";
 import { isUnbounded, keyAfter, prefixEnd } from "./key-range.ts";
-import type { CheckedKv } from "./response-checks.ts";
 
 /** etcd builds a response in memory, so a page should have about this size. */
 const PAGE_BYTES = 4 << 20;
@@ -19,8 +20,9 @@ const MAX_WINDOW_KEYS = 4096;
 
 /** Sends the pager's requests with the caller's timeouts. */
 export interface PageSource {
-  range(request: RangeRequestInit): ReturnType<CheckedKv["range"]>;
-  rangeStream(request: RangeRequestInit): AsyncIterable<RangeResponse>;
+  range(request: RangeRequestInit): Promise<RangeResponse & { header: ResponseHeader }>;
+  /** The JSON gateway lacks it. */
+  rangeStream?(request: RangeRequestInit): AsyncIterable<RangeResponse>;
 }
 
 export interface PagedRange {
@@ -74,7 +76,7 @@ export async function* readPages(
   let pageKeys = sizes.firstKeys;
   const readPage = () => source.range(request(windows.at(-1)!.end, Math.min(pageKeys, remaining)));
   // RangeStream has no descending order.
-  let mayStream = !isDescending;
+  let mayStream = !isDescending && source.rangeStream !== undefined;
   let prefetched: ReturnType<typeof readPage> | undefined;
   const hasMore = (): boolean => windows.length > 0 && remaining > 0;
   while (hasMore()) {
@@ -82,7 +84,7 @@ export async function* readPages(
       mayStream = false;
       const rest = request(range.rangeEnd, Number.isFinite(remaining) ? remaining : 0);
       try {
-        for await (const { header, kvs } of source.rangeStream(rest)) {
+        for await (const { header, kvs } of source.rangeStream!(rest)) {
           if (kvs.length > 0) key = keyAfter(kvs.at(-1)!.key);
           remaining -= kvs.length;
           yield { header, kvs, revision };
@@ -122,9 +124,14 @@ function narrow(windows: Window[], key: Uint8Array): void {
   for (let depth = outer.depth + 1; depth <= key.length; depth++) {
     const end = prefixEnd(key.subarray(0, depth));
     if (isUnbounded(end)) continue;
-    if (isUnbounded(outer.end) || Buffer.compare(end, outer.end) < 0) {
+    if (isUnbounded(outer.end) || isBefore(end, outer.end)) {
       windows.push({ depth, end });
       return;
     }
   }
+}
+
+function isBefore(a: Uint8Array, b: Uint8Array): boolean {
+  const at = a.findIndex((byte, i) => byte !== b[i]);
+  return at < 0 ? a.length < b.length : a[at]! < (b[at] ?? -1);
 }

@@ -4,11 +4,13 @@
 import { batch, computed, effect, signal } from "@preact/signals";
 import { capitalize } from "../format.ts";
 import { decodeBytes } from "../messages.ts";
-import { ResponseTooLargeError, readLines, readText } from "../response-text.ts";
+import { ResponseTooLargeError, readText } from "../response-text.ts";
 
 const REQUEST_TIMEOUT_MS = 10_000;
 /** Enough to read 8 GiB from a slow disk. */
 const LONG_REQUEST_TIMEOUT_MS = 600_000;
+/** 128 kbit/s. */
+const MIN_UPLOAD_BYTES_PER_MS = 16;
 
 /** A proxy's error page can be long. */
 const MAX_ERROR_CHARACTERS = 500;
@@ -78,6 +80,8 @@ effect(() => {
 export const certificateUser = signal<string | undefined>(undefined);
 /** A password login takes precedence over the certificate, as it does on the server. */
 export const user = computed(() => session.value?.user ?? certificateUser.value);
+/** Changes with each login and logout. Nothing that was fetched before may be shown afterward. */
+export const identity = computed(() => JSON.stringify([session.value, certificateUser.value]));
 export const hasPasswordLogin = computed(() => session.value !== undefined);
 /** Whether the login form is shown, and why. */
 export const loginPrompt = signal<"none" | "required" | "expired">("none");
@@ -100,14 +104,29 @@ export function longCall<T>(method: string, body: object, abort?: AbortSignal): 
   return callWithTimeout(method, body, { timeoutMs: LONG_REQUEST_TIMEOUT_MS, abort });
 }
 
+/** Fails only after `timeoutMs` without data, so that a slow link can carry a large response. */
 async function callWithTimeout<T>(
   method: string,
   body: object,
   { timeoutMs, abort }: { readonly timeoutMs: number; readonly abort: AbortSignal | undefined },
 ): Promise<T> {
-  const timeout = AbortSignal.timeout(timeoutMs);
-  const response = await post(method, body, AbortSignal.any(abort ? [timeout, abort] : [timeout]));
-  return parseMessage<T>(await readText(response.body).catch(throwReadError));
+  const text = JSON.stringify(body);
+  const idle = new AbortController();
+  const signal = AbortSignal.any(abort ? [idle.signal, abort] : [idle.signal]);
+  let timer = 0;
+  const expectData = (extraMs = 0): void => {
+    window.clearTimeout(timer);
+    timer = window.setTimeout(() => idle.abort(), timeoutMs + extraMs);
+  };
+  try {
+    // A browser does not report the progress of an upload.
+    expectData(text.length / MIN_UPLOAD_BYTES_PER_MS);
+    const response = await post(method, text, signal);
+    const reading = readText(response.body, { onData: expectData });
+    return parseMessage<T>(await reading.catch(throwReadError));
+  } finally {
+    window.clearTimeout(timer);
+  }
 }
 
 function parseMessage<T>(text: string): T {
@@ -122,43 +141,7 @@ function throwReadError(error: unknown): never {
   throw error instanceof ResponseTooLargeError ? error : new NoResponseError();
 }
 
-/**
- * Calls a streaming method and yields its messages. Returns when `abort` fires, or when no data
- * has arrived for `idleTimeoutMs`.
- *
- * @throws ApiError if the stream fails or ends
- */
-export async function* stream<T>(
-  method: string,
-  body: object,
-  { idleTimeoutMs, abort }: { readonly idleTimeoutMs: number; readonly abort: AbortSignal },
-): AsyncGenerator<T> {
-  const controller = new AbortController();
-  const signal = AbortSignal.any([controller.signal, abort]);
-  let timer = window.setTimeout(() => controller.abort(), REQUEST_TIMEOUT_MS);
-  try {
-    const batches = readLines((await post(method, body, signal)).body);
-    for (;;) {
-      window.clearTimeout(timer);
-      timer = window.setTimeout(() => controller.abort(), idleTimeoutMs);
-      const next = await batches.next().catch((error) => {
-        if (!signal.aborted) throwReadError(error);
-      });
-      if (next === undefined) return;
-      if (next.done) throw new NoResponseError();
-      for (const line of next.value) {
-        const { result, error } = parseMessage<{ result: T; error?: Status }>(line);
-        if (error !== undefined) throw errorOf(error);
-        yield result;
-      }
-    }
-  } finally {
-    window.clearTimeout(timer);
-    controller.abort();
-  }
-}
-
-async function post(method: string, body: object, signal: AbortSignal): Promise<Response> {
+async function post(method: string, body: string, signal: AbortSignal): Promise<Response> {
   const token = session.peek()?.token;
   // A member that has not joined its cluster yet serves only requests with the console's header.
   // A certificate login needs it too, and an Origin, which the page's referrer policy may suppress.
@@ -168,7 +151,7 @@ async function post(method: string, body: object, signal: AbortSignal): Promise<
   const request = fetch(`v3/${method}`, {
     method: "POST",
     headers,
-    body: JSON.stringify(body),
+    body,
     referrerPolicy: "same-origin",
     signal,
   });
@@ -214,8 +197,7 @@ function needsLogin({ message = "", code }: Status, token: string | undefined): 
   return message.includes(token ? "revision of auth store is old" : "user name is empty");
 }
 
-/** Also accepts the `cancel_reason` of a watch as `message`. */
-export function errorOf({ message = "The request has failed", code = UNKNOWN }: Status): ApiError {
+function errorOf({ message = "The request has failed", code = UNKNOWN }: Status): ApiError {
   if (code === PERMISSION_DENIED || message.endsWith("etcdserver: permission denied")) {
     const name = user.peek();
     const text = name === undefined ? "Log in to continue." : `Permission denied for user ${name}.`;

@@ -2,8 +2,9 @@
 
 import type { MemberResult } from "../cluster-stats.ts";
 import { formatCount, formatTimestamp } from "../format.ts";
-import { type HealthReport, type Int64, toNumber } from "../messages.ts";
+import { type HealthReport, hexId, type Int64, toNumber } from "../messages.ts";
 import {
+  AsOf,
   Badge,
   Card,
   type Column,
@@ -23,6 +24,7 @@ interface Backup {
   readonly size_bytes?: Int64;
   readonly state?: string;
   readonly verified_size_bytes?: Int64;
+  readonly cluster_id?: Int64;
   readonly recipients?: string;
 }
 
@@ -30,6 +32,7 @@ interface Period {
   readonly timeline: string;
   readonly from_unix_ms: Int64;
   readonly to_unix_ms: Int64;
+  readonly cluster_id?: Int64;
   readonly recipients?: string;
 }
 
@@ -37,6 +40,7 @@ interface BackupList {
   readonly location?: string;
   readonly backups?: readonly Backup[];
   readonly periods?: readonly Period[];
+  readonly omissions?: readonly string[];
 }
 
 /** S3 charges for every listing. */
@@ -46,7 +50,7 @@ const time = (unixMs: Int64): string => formatTimestamp(toNumber(unixMs), Date.n
 
 const KEY_COLUMN: Column<Backup | Period> = {
   title: "Key",
-  class: "code wrap",
+  class: "code wrap optional",
   render: ({ recipients = "none" }) => recipients,
 };
 
@@ -58,7 +62,16 @@ const PERIOD_COLUMNS: readonly Column<Period>[] = [
 ];
 
 const BACKUP_COLUMNS: readonly Column<Backup>[] = [
-  { title: "Full backup", render: (row) => time(row.unix_ms) },
+  {
+    title: "Full backup",
+    class: "wrap",
+    render: ({ unix_ms, name }) => (
+      <>
+        {time(unix_ms)}
+        <div class="code note">{name}</div>
+      </>
+    ),
+  },
   { title: "State", class: "wrap", render: (backup) => <BackupState backup={backup} /> },
   {
     title: "Size",
@@ -66,9 +79,8 @@ const BACKUP_COLUMNS: readonly Column<Backup>[] = [
     render: ({ state, size_bytes }) =>
       state === undefined || toNumber(size_bytes) < 0 ? "–" : <Size bytes={toNumber(size_bytes)} />,
   },
-  { title: "Revision", class: "number", render: ({ revision }) => toNumber(revision) },
+  { title: "Revision", class: "number optional", render: ({ revision }) => toNumber(revision) },
   KEY_COLUMN,
-  { title: "File", class: "code wrap", render: ({ name }) => name },
 ];
 
 function BackupState({ backup }: { readonly backup: Backup }) {
@@ -97,13 +109,19 @@ export function BackupsPage({ health }: { readonly health: HealthReport }) {
           The state is based on the file size. To test the content, run{" "}
           <code>etcdutl backup verify</code>.
         </span>
+        <AsOf unixMs={query.updatedMs} onRefresh={query.refresh} />
       </PageHeader>
       <QueryResult query={query}>
         {(results) => (
           <>
             <MissingMembers results={results} />
             {byDestination(results).map(({ member, list }) => (
-              <Destination key={member} member={member} list={list} />
+              <Destination
+                key={member}
+                member={member}
+                list={list}
+                clusterId={health.header?.cluster_id}
+              />
             ))}
           </>
         )}
@@ -112,21 +130,33 @@ export function BackupsPage({ health }: { readonly health: HealthReport }) {
   );
 }
 
-/** Members that share a destination list the same files, so they share a card. */
+/**
+ * Members that share a destination share a card. Equal paths on different hosts are told apart by
+ * their files, whose names are unique. The lists need not be equal, because they are not taken at
+ * the same instant.
+ */
 function byDestination(results: readonly MemberResult<BackupList>[]) {
   const cards: { member: string; readonly list: BackupList }[] = [];
-  const filesOf = ({ location, backups }: BackupList) => JSON.stringify([location, backups]);
   for (const { member, data } of results) {
     if (data === undefined) continue;
-    const card = data.backups && cards.find(({ list }) => filesOf(list) === filesOf(data));
+    const names = new Set(data.backups?.map(({ name }) => name));
+    const card = cards.find(
+      ({ list }) =>
+        list.location === data.location && list.backups?.some(({ name }) => names.has(name)),
+    );
     if (card === undefined) cards.push({ member, list: data });
     else card.member += `, ${member}`;
   }
   return cards;
 }
 
-function Destination({ member, list }: { readonly member: string; readonly list: BackupList }) {
-  const { location, backups = [], periods = [] } = list;
+function Destination(props: {
+  readonly member: string;
+  readonly list: BackupList;
+  readonly clusterId: Int64;
+}) {
+  const { member, clusterId } = props;
+  const { location, backups = [], periods = [], omissions = [] } = props.list;
   if (location === undefined) {
     return (
       <Card title={member}>
@@ -134,22 +164,38 @@ function Destination({ member, list }: { readonly member: string; readonly list:
       </Card>
     );
   }
+  // A member that runs an older version does not send the ID.
+  const clusterOf = ({ cluster_id = clusterId }: Backup | Period): Int64 => cluster_id;
+  const renderCluster = (id: Int64) => {
+    const owner = id === clusterId ? member : `cluster ${hexId(id)} at ${member}`;
+    return (
+      <section key={id}>
+        {id !== clusterId && <h3 class="foreign">Backups of another cluster, {hexId(id)}</h3>}
+        <Table
+          label={`Restorable times of ${owner}`}
+          columns={PERIOD_COLUMNS}
+          rows={periods.filter((period) => clusterOf(period) === id)}
+          rowKey={(row) => `${row.timeline} ${row.from_unix_ms} ${row.recipients}`}
+          empty="No time between full backups can be restored. That needs --backup-continuous and an intact full backup."
+        />
+        <Table
+          label={`Full backups of ${owner}`}
+          columns={BACKUP_COLUMNS}
+          rows={backups.filter((backup) => clusterOf(backup) === id)}
+          rowKey={({ name }) => name}
+          empty="No full backups."
+        />
+      </section>
+    );
+  };
   return (
     <Card title={member} aside={<div class="code path">{location}</div>}>
-      <Table
-        label={`Restorable times of ${member}`}
-        columns={PERIOD_COLUMNS}
-        rows={periods}
-        rowKey={(row) => `${row.timeline} ${row.from_unix_ms} ${row.recipients}`}
-        empty="No time between full backups can be restored. That needs --backup-continuous and an intact full backup."
-      />
-      <Table
-        label={`Full backups of ${member}`}
-        columns={BACKUP_COLUMNS}
-        rows={backups}
-        rowKey={({ name }) => name}
-        empty="No full backups."
-      />
+      {omissions.map((text) => (
+        <p key={text} class="missing path">
+          {text}
+        </p>
+      ))}
+      {[...new Set([clusterId, ...backups.map(clusterOf)])].map(renderCluster)}
     </Card>
   );
 }

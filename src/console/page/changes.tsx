@@ -5,14 +5,8 @@ import { historyEndText, revertCommandText } from "../../client/history.ts";
 import { mayReadAll, prefixRange } from "../access.ts";
 import { formatTimeWindow } from "../format.ts";
 import { prefixEnd } from "../key-tree.ts";
-import {
-  type Change,
-  type ChangesResponse,
-  decodeBytes,
-  decodeKey,
-  toNumber,
-} from "../messages.ts";
-import { formatKey } from "../value-text.ts";
+import { type Change, type ChangesResponse, decodeKey, toNumber } from "../messages.ts";
+import { bytesOf, decodeText, decodeUrlKey, formatKey } from "../value-text.ts";
 import { user } from "./api.ts";
 import {
   Card,
@@ -37,7 +31,7 @@ const POLL_MS = 60_000;
 const ROWS_PER_PAGE = 25;
 
 export function ChangesPage({ subpath }: { readonly subpath: string }) {
-  const prefix = decodeURIComponent(subpath);
+  const prefix = decodeUrlKey(subpath);
   const [filter, setFilter] = useState<"all" | "deletes">("all");
   return (
     <>
@@ -138,14 +132,14 @@ function ChangeList({
 }
 
 function columnsFor(prefix: string): Column<Change>[] {
-  const prefixText = new TextDecoder().decode(decodeBytes(btoa(prefix)));
+  const prefixText = decodeText(bytesOf(prefix)) ?? "";
   const revert: Column<Change> = {
     title: "Revert command",
     class: "wrap optional",
     render: (row) => {
       const command = revertCommandText(prefixText, {
         revision: toNumber(row.revision),
-        deletes: toNumber(row.deletes),
+        puts: toNumber(row.puts),
       });
       return (
         <>
@@ -164,7 +158,8 @@ function columnsFor(prefix: string): Column<Change>[] {
       class: "wrap optional",
       render: (row) => <KeyLink name={decodeKey(row.first_key)} />,
     },
-    // Without a prefix, the command would revert every application's keys.
-    ...(prefix === "" ? [] : [revert]),
+    // Without a prefix, the command would revert every application's keys. A binary prefix cannot
+    // be copied as text.
+    ...(prefixText === "" ? [] : [revert]),
   ];
 }

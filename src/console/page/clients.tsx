@@ -5,7 +5,7 @@ import { shortDurationText } from "../../base/duration-text.ts";
 import { countOf } from "../../base/english.ts";
 import { humanSize } from "../../base/human-size.ts";
 import { type ClientRates, isActive, watchLagText } from "../../client/client-rates.ts";
-import { clientId, mergeClients } from "../cluster-stats.ts";
+import { clientId, type MemberResult, mergeClients } from "../cluster-stats.ts";
 import { formatRounded } from "../format.ts";
 import {
   type ActivityResponse,
@@ -81,7 +81,10 @@ export function ClientsPage({ health }: { readonly health: HealthReport }) {
             {throttles.data?.throttles !== undefined && (
               <Throttles throttles={throttles.data.throttles} update={update} />
             )}
-            <Card title="Readers, writers and watchers" aside={VIEWS[view].note}>
+            <Card
+              title="Readers, writers and watchers"
+              aside={view === "now" ? "Connected or active, on all members" : periodText(results)}
+            >
               <MissingMembers results={results} />
               {view === "now" && activity.previous === undefined ? (
                 <Placeholder>Loading…</Placeholder>
@@ -140,10 +143,18 @@ const TOTAL_COLUMNS: readonly Column<ClientRow>[] = [
 ];
 
 const VIEWS = {
-  now: { columns: RATE_COLUMNS, sortBy: "Writes/s", note: "Connected or active, on all members" },
-  totals: { columns: TOTAL_COLUMNS, sortBy: "Writes", note: "Including clients that have left" },
+  now: { columns: RATE_COLUMNS, sortBy: "Writes/s" },
+  totals: { columns: TOTAL_COLUMNS, sortBy: "Writes" },
 };
 type View = keyof typeof VIEWS;
+
+/** Each member counts from its own startup. */
+function periodText(results: readonly MemberResult<ActivityResponse>[]): string {
+  const periods = results.flatMap(({ member, data }) =>
+    data ? `${member} ${shortDurationText(toNumber(data.uptime_ms))} ago` : [],
+  );
+  return `Including clients that have left, since each member started: ${periods.join(", ")}`;
+}
 
 function ClientTable(props: {
   readonly view: View;

@@ -7,7 +7,7 @@ import type { MemberResult } from "../cluster-stats.ts";
 import { formatCount, formatTimestamp } from "../format.ts";
 import { parentPrefixes } from "../key-tree.ts";
 import type { ClientSelector } from "../messages.ts";
-import { formatKey, parseKey } from "../value-text.ts";
+import { encodeUrlKey, formatKey, parseKey } from "../value-text.ts";
 import type { Query } from "./queries.ts";
 
 export function PageHeader(props: {
@@ -44,7 +44,14 @@ export function QueryResult<T>(props: {
   readonly children: (data: T) => ComponentChildren;
 }) {
   const { data, error } = props.query;
-  if (data === undefined) return <Placeholder>{error?.message ?? "Loading…"}</Placeholder>;
+  if (data === undefined) {
+    return (
+      <Placeholder>
+        {error?.message ?? "Loading…"}
+        {error !== undefined && <RetryButton query={props.query} />}
+      </Placeholder>
+    );
+  }
   return (
     <>
       <OutdatedNotice query={props.query} />
@@ -59,6 +66,31 @@ export function OutdatedNotice({ query }: { readonly query: Query<unknown> }) {
   return (
     <p class="outdated" role="status">
       Outdated: last updated at {formatTimestamp(updatedMs, Date.now())}. {error.message}
+      <RetryButton query={query} />
+    </p>
+  );
+}
+
+function RetryButton({ query }: { readonly query: Query<unknown> }) {
+  return (
+    <button type="button" class="link" onClick={query.refresh}>
+      Try again
+    </button>
+  );
+}
+
+/** Dates a list that is too costly to refresh often. `unixMs` is undefined while it is loading. */
+export function AsOf(props: {
+  readonly unixMs: number | undefined;
+  readonly onRefresh: () => void;
+}) {
+  if (props.unixMs === undefined) return null;
+  return (
+    <p class="note">
+      As of {formatTimestamp(props.unixMs, Date.now())}
+      <button type="button" class="link" onClick={props.onRefresh}>
+        Refresh
+      </button>
     </p>
   );
 }
@@ -223,7 +255,7 @@ export function ClientName({ client }: { readonly client: ClientSelector | undef
 
 /** Returns the URL of a page for a key or prefix, which may contain any bytes. */
 export function pageUrl(page: string, key: string): string {
-  return `#/${page}/${encodeURIComponent(key)}`;
+  return `#/${page}/${encodeUrlKey(key)}`;
 }
 
 /** A field for the prefix that a page shows. The prefix is kept in the URL. */
@@ -292,7 +324,8 @@ export function Meter(props: { readonly fraction: number; readonly severity?: Se
 
 const COPY_FEEDBACK_MS = 1500;
 
-export function CopyButton({ text }: { readonly text: string }) {
+export function CopyButton(props: { readonly text: string; readonly label?: string }) {
+  const { text, label = "Copy" } = props;
   const [isCopied, setCopied] = useState(false);
   const copy = async (): Promise<void> => {
     await copyToClipboard(text);
@@ -301,20 +334,22 @@ export function CopyButton({ text }: { readonly text: string }) {
   };
   return (
     <button type="button" class="link" onClick={copy}>
-      {isCopied ? "Copied" : "Copy"}
+      {isCopied ? "Copied" : label}
     </button>
   );
 }
 
 async function copyToClipboard(text: string): Promise<void> {
   if (navigator.clipboard !== undefined) return navigator.clipboard.writeText(text);
-  // The Clipboard API is available only over TLS and on localhost.
-  const textarea = document.createElement("textarea");
-  textarea.value = text;
-  document.body.append(textarea);
-  textarea.select();
+  // The Clipboard API is available only over TLS and on localhost. Copying from a hidden field
+  // would lose carriage returns.
+  const setText = (event: ClipboardEvent): void => {
+    event.clipboardData!.setData("text/plain", text);
+    event.preventDefault();
+  };
+  document.addEventListener("copy", setText);
   document.execCommand("copy");
-  textarea.remove();
+  document.removeEventListener("copy", setText);
 }
 
 interface Confirmation {

@@ -1,98 +1,94 @@
 // Lists the deleted keys under a prefix that are still in the uncompacted history, and so can be
-// restored.
+// restored. The member finds them (`Admin.DeletedKeys`), as it does for `etcdctl history`.
 
-import { useEffect, useState } from "preact/hooks";
-import { countOf } from "../../base/english.ts";
-import { type Deletion, replayRetained } from "../../client/history.ts";
+import { useState } from "preact/hooks";
+import { deletedKeysText } from "../../client/history.ts";
 import { type KeyRange, prefixRange } from "../access.ts";
-import { Placeholder } from "./components.tsx";
-import { AsOf, KeyEntries, type KeysView } from "./key-entries.tsx";
-import { deletionReplay, ownWriteCount, permittedParts, readKeys } from "./kv.ts";
+import { formatTimeWindow } from "../format.ts";
+import { decodeKey, type Int64, type TimeWindow, toNumber } from "../messages.ts";
+import { call } from "./api.ts";
+import { AsOf, QueryResult } from "./components.tsx";
+import { KeyEntries, type KeysView } from "./key-entries.tsx";
+import { ownWriteCount, permittedParts } from "./kv.ts";
+import { usePolling } from "./queries.ts";
 
-const MAX_DELETED_KEYS = 200;
-/** Over HTTP/1.1, a browser opens only six connections to a host, and polling needs some. */
-const MAX_CONCURRENT_REPLAYS = 3;
+const DELETED_KEYS_PER_PAGE = 200;
+/** Each poll visits every key under the prefix. */
+const POLL_MS = 60_000;
 
-/** Returns the latest deletion of each of the most recently deleted keys in a range. */
-async function replayDeletions(range: KeyRange, signal: AbortSignal) {
-  const latest = new Map<string, Deletion>();
-  let isTruncated = false;
-  for await (const batch of replayRetained(deletionReplay(range, signal))) {
-    for (const deletion of batch.deletions) {
-      // Reinsert the key, so that the map stays ordered by the time of deletion.
-      latest.delete(deletion.key);
-      latest.set(deletion.key, deletion);
-      if (latest.size > MAX_DELETED_KEYS) {
-        latest.delete(latest.keys().next().value!);
-        isTruncated = true;
-      }
-    }
-  }
-  signal.throwIfAborted();
-  return { deletions: [...latest.values()], isTruncated };
+interface DeletedKey {
+  readonly key: string;
+  readonly revision: string;
+  readonly time: TimeWindow;
 }
 
-/** Returns the most recently deleted keys that have not been recreated, newest first. */
-async function findDeletedKeys(prefix: string, signal: AbortSignal) {
-  const beganMs = Date.now();
-  const ranges = permittedParts(prefixRange(prefix));
-  let candidates: Deletion[] = [];
-  let isTruncated = false;
-  while (ranges.length > 0) {
-    const batch = ranges.splice(0, MAX_CONCURRENT_REPLAYS);
-    for (const found of await Promise.all(batch.map((range) => replayDeletions(range, signal)))) {
-      candidates = [...candidates, ...found.deletions].sort((a, b) => b.revision - a.revision);
-      const surplus = candidates.splice(MAX_DELETED_KEYS);
-      isTruncated ||= found.isTruncated || surplus.length > 0;
-    }
-  }
-  // With an empty range end, `readKeys` reads just that key.
-  const existing = await Promise.all(candidates.map(({ key }) => readKeys(key, "", /* limit */ 1)));
-  const deletions = candidates.filter((_, i) => existing[i]!.length === 0);
-  return { deletions, isTruncated, beganMs };
+interface DeletedKeysResponse {
+  readonly keys?: readonly DeletedKey[];
+  readonly count?: Int64;
+  readonly compact_revision?: Int64;
 }
 
+/** Returns the `limit` latest deletions in a range. */
+async function loadRange({ key, rangeEnd }: KeyRange, limit: number, abort: AbortSignal) {
+  const request = { key: btoa(key), range_end: btoa(rangeEnd), serializable: true };
+  const keys: DeletedKey[] = [];
+  for (;;) {
+    const body = { ...request, limit: limit - keys.length, after: keys.at(-1) };
+    const page = await call<DeletedKeysResponse>("admin/deleted-keys", body, abort);
+    const count = keys.length + toNumber(page.count);
+    keys.push(...(page.keys ?? []));
+    if (keys.length >= Math.min(count, limit))
+      return { keys, count, compactRevision: toNumber(page.compact_revision) };
+  }
+}
+
+/** A request covers one range, but a user's permissions can split a prefix into several. */
+async function load(prefix: string, limit: number, abort: AbortSignal) {
+  const all = { keys: [] as DeletedKey[], count: 0, compactRevision: 0 };
+  for (const range of permittedParts(prefixRange(prefix))) {
+    const { keys, count, compactRevision } = await loadRange(range, limit, abort);
+    all.keys = [...all.keys, ...keys]
+      .sort((a, b) => toNumber(b.revision) - toNumber(a.revision))
+      .slice(0, limit);
+    all.count += count;
+    all.compactRevision = compactRevision;
+  }
+  return all;
+}
+
+/** Must be remounted when `prefix` changes. */
 export function DeletedKeys({ prefix, selected }: KeysView) {
-  const [refreshCount, setRefreshCount] = useState(0);
-  const [result, setResult] = useState<Awaited<ReturnType<typeof findDeletedKeys>> | Error>();
-  useEffect(() => {
-    const controller = new AbortController();
-    const finish = (outcome: typeof result): void => {
-      if (!controller.signal.aborted) setResult(outcome);
-    };
-    setResult(undefined);
-    findDeletedKeys(prefix, controller.signal).then(finish, finish);
-    return () => controller.abort();
-  }, [prefix, refreshCount, ownWriteCount.value]);
-  if (result === undefined) return <Placeholder>Searching the history…</Placeholder>;
-  const refresh = (): void => setRefreshCount(refreshCount + 1);
-  if (result instanceof Error) {
-    return (
-      <Placeholder>
-        {result.message}
-        <button type="button" class="link" onClick={refresh}>
-          Try again
-        </button>
-      </Placeholder>
-    );
-  }
-  const { deletions, isTruncated, beganMs } = result;
+  const [limit, setLimit] = useState(DELETED_KEYS_PER_PAGE);
+  const query = usePolling((abort) => load(prefix, limit, abort), {
+    id: prefix,
+    intervalMs: POLL_MS,
+    isCostly: true,
+    version: `${limit} ${ownWriteCount.value}`,
+  });
   return (
-    <>
-      <p class="note" role="status">
-        {countOf(deletions.length, "deleted key")} still in history.
-        {isTruncated && ` Only the last ${MAX_DELETED_KEYS} deletions were checked.`}
-      </p>
-      <AsOf unixMs={beganMs} onRefresh={refresh} />
-      <KeyEntries
-        prefix={prefix}
-        selected={selected}
-        entries={deletions.map(({ key, revision }) => ({
-          name: key,
-          note: `revision ${revision}`,
-        }))}
-        omittedBytes={prefix.lastIndexOf("/") + 1}
-      />
-    </>
+    <QueryResult query={query}>
+      {(list) => (
+        <>
+          <p class="note" role="status">
+            {deletedKeysText(list)}
+          </p>
+          <AsOf unixMs={query.updatedMs} onRefresh={query.refresh} />
+          <KeyEntries
+            prefix={prefix}
+            selected={selected}
+            entries={list.keys.map(({ key, revision, time }) => ({
+              name: decodeKey(key),
+              note: <span title={formatTimeWindow(time, Date.now())}>revision {revision}</span>,
+            }))}
+            omittedBytes={prefix.lastIndexOf("/") + 1}
+          />
+          {list.keys.length < list.count && (
+            <button type="button" class="link" onClick={() => setLimit(2 * list.keys.length)}>
+              Show more
+            </button>
+          )}
+        </>
+      )}
+    </QueryResult>
   );
 }

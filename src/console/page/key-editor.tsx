@@ -5,7 +5,7 @@ import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import { countOf } from "../../base/english.ts";
 import { humanSize } from "../../base/human-size.ts";
 import { mayWriteKey } from "../access.ts";
-import type { KeyValue } from "../messages.ts";
+import { hexId, type KeyValue } from "../messages.ts";
 import {
   bestInput,
   INPUT_FORMATS,
@@ -18,6 +18,7 @@ import {
 import { byteString, formatKey, parseKey } from "../value-text.ts";
 import { Choice, ErrorMessage } from "./components.tsx";
 import { ConflictError, putKey } from "./kv.ts";
+import { OldLease } from "./old-lease.tsx";
 import { access } from "./permissions.ts";
 import { SecretMask } from "./secret-mask.tsx";
 import { DiffView, ValueView } from "./value-view.tsx";
@@ -46,10 +47,9 @@ export function KeyEditor(props: {
     [name],
   );
   const draft = drafts.value.get(id) ?? initial;
-  const { keyText, base, input } = draft;
+  const { keyText, base, input, isSaving: isBusy = false } = draft;
   const value = useMemo(() => parseInput(input), [input]);
   const [error, setError] = useState<Error>();
-  const [isBusy, setBusy] = useState(false);
   const form = useRef<HTMLFormElement>(null);
   useLayoutEffect(() => {
     form.current!.querySelector<HTMLElement>("input, textarea")!.focus();
@@ -64,15 +64,20 @@ export function KeyEditor(props: {
     setDraft(id, { ...(drafts.peek().get(id) ?? initial), ...changes });
     if (!(error instanceof ConflictError) || "keyText" in changes) setError(undefined);
   };
-  const save = async (expected: KeyValue | undefined): Promise<void> => {
+  const save = async (expected: KeyValue | undefined, lease?: string): Promise<void> => {
     if (value instanceof Error) return;
-    setBusy(true);
-    await putKey(key, { value: btoa(value), expected }).then(() => {
-      setDraft(id, undefined);
-      // The operator may have moved on while the request was in flight.
-      if (form.current !== null) props.onSaved(key);
-    }, setError);
-    setBusy(false);
+    update({ isSaving: true });
+    try {
+      await putKey(key, { value: btoa(value), expected, lease });
+    } catch (failure) {
+      // A logout has discarded the draft.
+      if (drafts.peek().has(id)) update({ isSaving: false });
+      setError(failure as Error);
+      return;
+    }
+    setDraft(id, undefined);
+    // The operator may have moved on while the request was in flight.
+    if (form.current !== null) props.onSaved(key);
   };
   const submit = (event: SubmitEvent): void => {
     event.preventDefault();
@@ -108,9 +113,10 @@ export function KeyEditor(props: {
       />
       <div class="actions">
         <button type="submit" class="primary" disabled={!canSave}>
-          {id === NEW_KEY ? "Create" : "Save"}
+          {isBusy ? "Saving…" : id === NEW_KEY ? "Create" : "Save"}
         </button>
-        <button type="button" onClick={cancel}>
+        {/* A write that has been sent cannot be recalled. */}
+        <button type="button" disabled={isBusy} onClick={cancel}>
           Cancel
         </button>
         <ErrorMessage message={isDenied ? "You may not write this key." : error?.message} />
@@ -120,7 +126,7 @@ export function KeyEditor(props: {
           base={base}
           current={error.current}
           canSave={canSave}
-          onSave={() => save(error.current)}
+          onSave={(lease) => save(error.current, lease)}
         />
       )}
     </form>
@@ -138,33 +144,51 @@ function ValueField(props: {
   const { input, value, onChange, onError } = props;
   const { format } = input;
   const convert = (to: InputFormat): void => {
-    // Text that is invalid in one format was probably meant for the other.
-    const converted = value instanceof Error ? { ...input, format: to } : toInput(value, to);
+    if (value instanceof Error) {
+      // Reading the same text in another format would change the meaning of its escapes or digits.
+      onError(new Error(`Correct the value first, because it is not valid as ${format}.`));
+      return;
+    }
+    const converted = toInput(value, to);
     if (converted !== undefined) onChange(converted);
-    else onError(new Error("Text cannot hold carriage returns or binary data."));
+    else onError(new Error(`${to} cannot hold this value's line endings or binary data.`));
   };
+  const field = useRef<HTMLTextAreaElement>(null);
+  const cursor = useRef<number>(undefined);
+  useLayoutEffect(() => {
+    if (cursor.current !== undefined)
+      field.current!.setSelectionRange(cursor.current, cursor.current);
+    cursor.current = undefined;
+  });
   // The field would turn carriage returns into line feeds.
   const keepCarriageReturns = (event: Event, inserted: string | null | undefined): void => {
-    if (!inserted?.includes("\r") || (format !== "Text" && format !== "Escaped")) return;
+    if (!inserted?.includes("\r") || format === "Hex" || format === "Base64" || props.isBusy)
+      return;
     event.preventDefault();
     const { selectionStart: start, selectionEnd: end } = event.currentTarget as HTMLTextAreaElement;
-    onChange(insertExactly(input, { start, end }, inserted));
+    const result = insertExactly(input, { start, end }, inserted);
+    cursor.current = result.cursor;
+    onChange(result.input);
   };
-  const loadFile = async (field: HTMLInputElement): Promise<void> => {
-    const file = field.files?.[0];
+  const loadFile = async (picker: HTMLInputElement): Promise<void> => {
+    const file = picker.files?.[0];
     if (file === undefined) return;
     if (file.size > MAX_FILE_BYTES) {
       throw new Error(`The file is larger than ${humanSize(MAX_FILE_BYTES)}. Use etcdctl put.`);
     }
     onChange(bestInput(byteString(new Uint8Array(await file.arrayBuffer()))));
-    field.value = "";
+    picker.value = "";
   };
-  const hasCrlf = format === "Escaped" && typeof value === "string" && value.includes("\r\n");
+  const hasCrlf =
+    (format === "CRLF text" || format === "Escaped") &&
+    typeof value === "string" &&
+    value.includes("\r\n");
   return (
     <>
       <label>
         New value
         <textarea
+          ref={field}
           class="code"
           rows={12}
           readOnly={props.isBusy}
@@ -192,7 +216,9 @@ function ValueField(props: {
       </div>
       {hasCrlf && (
         <p class="note editor-note">
-          The value has CRLF line endings, which are kept. Each CR is shown as \r.
+          {format === "Escaped"
+            ? "Each CR is shown as \\r. A line without one ends in a bare LF."
+            : "Every line ends in CRLF, including those that you add."}
           <button
             type="button"
             class="link"
@@ -215,9 +241,25 @@ function Conflict(props: {
   readonly base: KeyValue | undefined;
   readonly current: KeyValue | undefined;
   readonly canSave: boolean;
-  readonly onSave: () => void;
+  readonly onSave: (lease: string | undefined) => void;
 }) {
   const { base, current } = props;
+  const action = (lease: string | undefined, note: string) => (
+    <>
+      <button
+        type="button"
+        class="danger"
+        disabled={!props.canSave}
+        onClick={() => props.onSave(lease)}
+      >
+        {current === undefined ? "Recreate the key" : `Overwrite revision ${current.mod_revision}`}
+      </button>
+      <span class="note">This saves your draft. You can edit it first. {note}</span>
+    </>
+  );
+  const leaseText = current?.lease === undefined ? "no lease" : `lease ${hexId(current.lease)}`;
+  const leaseNote =
+    current?.lease === base?.lease ? "" : `The key now has ${leaseText}, and stays that way.`;
   return (
     <section class="conflict">
       {current !== undefined && (
@@ -229,12 +271,11 @@ function Conflict(props: {
         </SecretMask>
       )}
       <div class="actions">
-        <button type="button" class="danger" disabled={!props.canSave} onClick={props.onSave}>
-          {current === undefined
-            ? "Recreate the key"
-            : `Overwrite revision ${current.mod_revision}`}
-        </button>
-        <span class="note">This saves your draft. You can edit it first.</span>
+        {current === undefined && base !== undefined ? (
+          <OldLease kv={base}>{action}</OldLease>
+        ) : (
+          action(undefined, leaseNote)
+        )}
       </div>
     </section>
   );

@@ -2,9 +2,8 @@
 
 import type { ComponentChildren } from "preact";
 import { useEffect, useRef } from "preact/hooks";
-import { formatTimestamp } from "../format.ts";
 import { parentPrefixes } from "../key-tree.ts";
-import { formatKey } from "../value-text.ts";
+import { decodeUrlKey, encodeUrlKey, formatKey } from "../value-text.ts";
 import { pageUrl } from "./components.tsx";
 
 /** What the key browser shows. */
@@ -21,16 +20,16 @@ export function directoryOf(key: string): string {
 /** Parses "PREFIX", "PREFIX?new", "at/KEY" or "at/KEY?list=PREFIX". Names are percent-encoded. */
 export function parseKeysPath(subpath: string): KeysView & { readonly isCreating: boolean } {
   const [, at, name = "", isNew, list] = /^(at\/)?(.*?)(?:(\?new)|\?list=(.*))?$/.exec(subpath)!;
-  const key = decodeURIComponent(name);
+  const key = decodeUrlKey(name);
   const isCreating = isNew !== undefined;
   if (at === undefined || key === "") return { prefix: key, selected: undefined, isCreating };
-  const prefix = list === undefined ? directoryOf(key) : decodeURIComponent(list);
+  const prefix = list === undefined ? directoryOf(key) : decodeUrlKey(list);
   return { prefix, selected: key, isCreating };
 }
 
 /** Returns the URL that opens a key and keeps the list of `prefix` beside it. */
 function keyUrl(key: string, prefix: string): string {
-  const list = prefix === directoryOf(key) ? "" : `?list=${encodeURIComponent(prefix)}`;
+  const list = prefix === directoryOf(key) ? "" : `?list=${encodeUrlKey(prefix)}`;
   return pageUrl("keys/at", key) + list;
 }
 
@@ -84,16 +83,4 @@ function moveFocus(event: KeyboardEvent): void {
   const links = [...(event.currentTarget as Element).querySelectorAll("a")];
   links[links.indexOf(document.activeElement as HTMLAnchorElement) + step]?.focus();
   event.preventDefault();
-}
-
-/** Dates a list that is too costly to refresh by itself. */
-export function AsOf(props: { readonly unixMs: number; readonly onRefresh: () => void }) {
-  return (
-    <p class="note">
-      As of {formatTimestamp(props.unixMs, Date.now())}
-      <button type="button" class="link" onClick={props.onRefresh}>
-        Refresh
-      </button>
-    </p>
-  );
 }

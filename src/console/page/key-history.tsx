@@ -1,58 +1,88 @@
 // The revision history of a key (client/history.ts), with diffs.
 //
-// The search for deletions is expensive, so it runs automatically only if the key does not exist
-// now. If the key exists, the operator must request it.
+// The list consists of the events that have been loaded, and of gaps. A write to the key adds a gap
+// at the top, and a full page leaves one below it. Loading a gap replaces only that row, so the rest
+// of the list keeps its state, and a gap that failed can be loaded again.
 
-import { useEffect, useRef, useState } from "preact/hooks";
-import {
-  type HistoryEvent,
-  type HistoryStep,
-  historyEndText,
-  walkHistory,
-} from "../../client/history.ts";
+import { useEffect, useMemo, useRef, useState } from "preact/hooks";
+import { findTimes, type HistoryEvent, historyEndText, readHistory } from "../../client/history.ts";
 import { mayWriteKey } from "../access.ts";
-import { isLockKey } from "../key-tree.ts";
-import { decodeKey, hexId, type Int64, type KeyValue, toNumber } from "../messages.ts";
-import { Choice, ConfirmButton, Placeholder, QueryResult, Size } from "./components.tsx";
-import { deletionReplay, readKey, restoreVersion } from "./kv.ts";
+import { formatTimeWindow } from "../format.ts";
+import { decodeKey, hexId, type KeyValue } from "../messages.ts";
+import { Choice, ConfirmButton, ErrorMessage, Placeholder, Size } from "./components.tsx";
+import { historySource, restoreVersion, revisionAt } from "./kv.ts";
+import { OldLease } from "./old-lease.tsx";
 import { isAllowed } from "./permissions.ts";
-import { useQuery } from "./queries.ts";
 import { SecretMask } from "./secret-mask.tsx";
 import { DiffView, ValueView } from "./value-view.tsx";
 
-interface History {
-  /** Newest first. */
-  readonly events: readonly HistoryEvent<KeyValue>[];
-  /** The step at which loading has paused or ended. Undefined before the first page. */
-  readonly lastStep?: HistoryStep<KeyValue>;
-  readonly steps: AsyncIterator<HistoryStep<KeyValue>, void>;
+/** The revisions in (after, upTo], which have not been loaded. */
+interface Gap {
+  readonly kind: "gap";
+  readonly upTo: number;
+  readonly after: number;
+  readonly error?: string;
 }
+
+type Row =
+  | HistoryEvent<KeyValue>
+  | Gap
+  | { readonly kind: "compaction"; readonly revision: number };
 
 const MAX_PAGE_EVENTS = 10;
 const MAX_PAGE_BASE64_BYTES = 4_000_000;
-const LEASE_POLL_MS = 5000;
+/** Beyond this number of rows, new changes load only on request, because a key can change forever. */
+const MAX_FOLLOWED_ROWS = 100;
 
-function openHistory(key: string, revision: number, abort: AbortSignal): History {
-  const store = {
-    read: (at: number) => readKey(key, at),
-    modRevisionOf: (kv: KeyValue) => toNumber(kv.mod_revision),
-    replay: deletionReplay({ key, rangeEnd: "" }, abort),
+/** Loads the history and follows it up to `upTo`. Rows are newest first. */
+function useHistory(name: string, upTo: number) {
+  const [rows, setRows] = useState<readonly Row[]>([]);
+  const [times, setTimes] = useState<ReadonlyMap<number, string>>(new Map());
+  const [loading, setLoading] = useState<Gap>();
+  const coveredRevision = useRef(0);
+  const [controller] = useState(() => new AbortController());
+  useEffect(() => () => controller.abort(), []);
+  const { signal } = controller;
+  const date = async (events: readonly HistoryEvent<KeyValue>[]): Promise<void> => {
+    // The times need a quorum, and the history is useful without them.
+    const found = await findTimes(events, (revision) => revisionAt({ revision }, signal)).catch(
+      () => undefined,
+    );
+    const texts = events.map(({ revision }): [number, string] => {
+      const samples = found?.get(revision);
+      if (samples === undefined) return [revision, "time unknown"];
+      const { sampleUnixMs: after_unix_ms, nextSampleUnixMs: before_unix_ms } = samples;
+      return [revision, formatTimeWindow({ after_unix_ms, before_unix_ms }, Date.now())];
+    });
+    setTimes((old) => new Map([...old, ...texts]));
   };
-  return { events: [], steps: walkHistory(store, revision) };
-}
-
-async function withNextPage({ events: loaded, steps }: History): Promise<History> {
-  const events = [...loaded];
-  for (let bytes = 0; ; ) {
-    const lastStep = (await steps.next()).value!;
-    if (lastStep.kind === "replay" && events.length === 0) continue;
-    if (lastStep.kind === "replay" || lastStep.kind === "end") return { events, lastStep, steps };
-    events.push(lastStep);
-    if (lastStep.kind === "put") bytes += lastStep.version.value?.length ?? 0;
-    const isFull =
-      events.length >= loaded.length + MAX_PAGE_EVENTS || bytes >= MAX_PAGE_BASE64_BYTES;
-    if (isFull) return { events, lastStep, steps };
-  }
+  const load = async (gap: Gap): Promise<void> => {
+    setLoading(gap);
+    const bounds = { ...gap, maxEvents: MAX_PAGE_EVENTS, maxBytes: MAX_PAGE_BASE64_BYTES };
+    const found = await readHistory(historySource(name, signal), bounds).then(
+      ({ events, end }): Row[] => {
+        void date(events);
+        if (end.kind === "limit")
+          return [...events, { kind: "gap", upTo: end.upTo, after: gap.after }];
+        return end.kind === "compaction" ? [...events, end] : [...events];
+      },
+      ({ message }: Error) => [{ ...gap, error: message }],
+    );
+    setRows((old) => old.flatMap((row) => (row === gap ? found : [row])));
+    setLoading(undefined);
+  };
+  useEffect(() => {
+    if (upTo === coveredRevision.current || loading !== undefined) return;
+    // The revision is lower than before if the cluster has been restored.
+    const kept = upTo > coveredRevision.current ? rows : [];
+    const [top] = kept;
+    const after = top === undefined ? 0 : top.kind === "gap" ? top.after : coveredRevision.current;
+    const gap: Gap = { kind: "gap", upTo, after };
+    coveredRevision.current = upTo;
+    setRows([gap, ...kept.slice(top?.kind === "gap" ? 1 : 0)]);
+    if (kept.length < MAX_FOLLOWED_ROWS) void load(gap);
+  }, [upTo, loading]);
+  return { rows, times, loading, load };
 }
 
 export function KeyHistory(props: {
@@ -63,62 +93,73 @@ export function KeyHistory(props: {
   readonly revision: number;
 }) {
   const { name, current, revision } = props;
-  const [history, setHistory] = useState<History>();
-  const [error, setError] = useState<Error>();
-  const [isBusy, setBusy] = useState(false);
-  const controller = useRef(new AbortController());
-  const loadMore = async (loaded: History): Promise<void> => {
-    const { signal } = controller.current;
-    setBusy(true);
-    const page = await withNextPage(loaded).catch((reason: Error) => reason);
-    if (signal.aborted) return;
-    setError(page instanceof Error ? page : undefined);
-    if (!(page instanceof Error)) setHistory(page);
-    setBusy(false);
-  };
-  useEffect(() => {
-    controller.current = new AbortController();
-    void loadMore(openHistory(name, revision, controller.current.signal));
-    return () => controller.current.abort();
-  }, [name, current?.mod_revision]);
-  if (error !== undefined) return <Placeholder>{error.message}</Placeholder>;
-  if (history === undefined) return <Placeholder>Searching the history…</Placeholder>;
-  const { events, lastStep } = history;
-  const moreLabel =
-    lastStep?.kind === "replay" ? "Search for deleted versions" : "Show older versions";
-  const renderEvent = (event: HistoryEvent<KeyValue>, i: number) => {
-    if (event.kind === "delete") {
-      return (
-        <li key={event.revision} class="deletion">
-          Revision {event.revision} <span class="note">deleted</span>
-        </li>
-      );
+  // The key may have been written long before a compaction, so it is read at the store's revision.
+  const upTo = useMemo(() => revision, [current?.mod_revision ?? -revision]);
+  const { rows, times, loading, load } = useHistory(name, upTo);
+  const renderRow = (row: Row, i: number) => {
+    switch (row.kind) {
+      case "gap":
+        // A refresh must not make the list jump.
+        if (row === loading && i === 0 && rows.length > 1) return null;
+        return (
+          <li key={`gap ${row.after}`}>
+            <ErrorMessage message={row.error && `The list is incomplete. ${row.error}`} />
+            <button
+              type="button"
+              class="link"
+              disabled={loading !== undefined}
+              onClick={() => load(row)}
+            >
+              {row === loading ? "Searching the history…" : gapLabel(row)}
+            </button>
+          </li>
+        );
+      case "compaction":
+        return (
+          <li key={`end ${rows.length - i}`} class="deletion note">
+            {historyEndText(row.revision)}
+          </li>
+        );
+      case "delete":
+        return (
+          <li key={row.revision} class="deletion">
+            Revision {row.revision} <span class="note">deleted</span>
+            <Time text={times.get(row.revision)} />
+          </li>
+        );
+      case "put": {
+        const previous = rows[i + 1];
+        return (
+          <Version
+            key={row.revision}
+            kv={row.version}
+            time={times.get(row.revision)}
+            previous={previous?.kind === "put" ? previous.version : undefined}
+            readRevision={row.readRevision}
+            current={current}
+            isLastLoaded={previous?.kind === "gap"}
+          />
+        );
+      }
     }
-    const { version, readRevision } = event;
-    const previous = events[i + 1];
-    return (
-      <Version
-        key={event.revision}
-        kv={version}
-        previous={previous?.kind === "put" ? previous.version : undefined}
-        readRevision={readRevision}
-        current={current}
-        isLastLoaded={event === lastStep}
-      />
-    );
   };
   return (
     <>
-      <ol class="versions">{events.map(renderEvent)}</ol>
-      {lastStep?.kind === "end" ? (
-        <p class="note">{historyEndText(lastStep.compactRevision)}</p>
-      ) : (
-        <button type="button" class="link" disabled={isBusy} onClick={() => loadMore(history)}>
-          {isBusy ? "Searching…" : moreLabel}
-        </button>
-      )}
+      <ol class="versions">{rows.map(renderRow)}</ol>
+      <p class="note">
+        Times are approximate. To find out who made a change, search the audit log for its revision.
+      </p>
     </>
   );
+}
+
+function gapLabel({ after, error }: Gap): string {
+  if (error !== undefined) return "Try again";
+  return after === 0 ? "Show older versions" : "Show the changes that are missing here";
+}
+
+function Time({ text }: { readonly text: string | undefined }) {
+  return <span class="note time">{text}</span>;
 }
 
 interface RestoreProps {
@@ -129,6 +170,7 @@ interface RestoreProps {
 }
 
 interface VersionProps extends RestoreProps {
+  readonly time: string | undefined;
   /** Undefined if `kv` created the key, or if the version before it is not available. */
   readonly previous: KeyValue | undefined;
   /** True if older versions have not been loaded yet. */
@@ -149,6 +191,7 @@ function Version(props: VersionProps) {
             {kv.lease !== undefined && `, lease ${hexId(kv.lease)}`}
             {isCurrent && ", current"}
           </span>
+          <Time text={props.time} />
         </summary>
         {isOpen && (
           <SecretMask values={[kv.value, previous?.value]}>
@@ -200,15 +243,14 @@ function VersionContent({ kv, previous, isLastLoaded }: VersionProps) {
 /** An existing key keeps its lease. A deleted key gets its old lease back, if that is alive. */
 function Restore(props: RestoreProps) {
   const { kv, current } = props;
-  if (current === undefined && kv.lease !== undefined) {
-    if (!isLockKey(decodeKey(kv.key), kv.lease)) return <RestoreWithLease {...props} />;
+  if (current === undefined) {
     return (
-      <span class="note">
-        This key of a lock or election cannot be restored, because its owner would not release it.
-      </span>
+      <OldLease kv={kv}>
+        {(lease, note) => <RestoreButton {...props} lease={lease} leaseNote={note} />}
+      </OldLease>
     );
   }
-  const keptLease = current?.lease;
+  const keptLease = current.lease;
   const leaseNote =
     keptLease !== undefined
       ? `The key keeps its current lease, ${hexId(keptLease)}.`
@@ -216,19 +258,6 @@ function Restore(props: RestoreProps) {
         ? ""
         : "The key stays without a lease, so it will never expire.";
   return <RestoreButton {...props} lease={undefined} leaseNote={leaseNote} />;
-}
-
-function RestoreWithLease(props: RestoreProps) {
-  const { lease } = props.kv;
-  const query = useQuery<{ TTL?: Int64 }>("lease/timetolive", { ID: lease }, LEASE_POLL_MS);
-  const render = ({ TTL }: { TTL?: Int64 }) => {
-    const isAlive = toNumber(TTL) >= 0;
-    const leaseNote = isAlive
-      ? `The key is reattached to lease ${hexId(lease)}, which has ${toNumber(TTL)} s left.`
-      : "Its lease has expired or was revoked, so the restored key will never expire.";
-    return <RestoreButton {...props} lease={isAlive ? lease : undefined} leaseNote={leaseNote} />;
-  };
-  return <QueryResult query={query}>{render}</QueryResult>;
 }
 
 function RestoreButton(

@@ -15,8 +15,8 @@ import {
 import { decodeKey, toNumber } from "../messages.ts";
 import { formatKey } from "../value-text.ts";
 import { call } from "./api.ts";
-import { Placeholder, QueryResult, Size } from "./components.tsx";
-import { AsOf, directoryOf, KeyEntries, type KeysView } from "./key-entries.tsx";
+import { AsOf, Placeholder, QueryResult, Size } from "./components.tsx";
+import { directoryOf, KeyEntries, type KeysView } from "./key-entries.tsx";
 import { ownWriteCount, readKeys } from "./kv.ts";
 import { LockQueue } from "./lock-queue.tsx";
 import { mayAdminister } from "./permissions.ts";

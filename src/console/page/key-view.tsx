@@ -3,7 +3,7 @@
 import { useRef, useState } from "preact/hooks";
 import { mayWriteKey } from "../access.ts";
 import { hexId, type KeyValue, type RangeResponse, toNumber } from "../messages.ts";
-import { formatKey } from "../value-text.ts";
+import { bytesOf, decodeText, formatKey } from "../value-text.ts";
 import { call } from "./api.ts";
 import { Choice, ConfirmButton, CopyButton, Placeholder, QueryResult } from "./components.tsx";
 import { KeyEditor } from "./key-editor.tsx";
@@ -55,16 +55,16 @@ export function KeyView({ name }: { readonly name: string }) {
   const [tab, setTab] = useState<"value" | "history">("value");
   const [editedKv, setEditedKv] = useState<KeyValue>();
   const canWrite = isAllowed(mayWriteKey, name);
-  const renderKey = ({ current, revision }: KeyState) => {
-    const history = <KeyHistory name={name} current={current} revision={revision} />;
-    if (current === undefined) {
-      return (
-        <>
-          <Placeholder>This key does not exist.</Placeholder>
-          {history}
-        </>
-      );
-    }
+  // The history has one place in the tree, so that it keeps its state when the key is deleted.
+  const renderKey = ({ current, revision }: KeyState) => (
+    <>
+      {current ? renderCurrent(current) : <Placeholder>This key does not exist.</Placeholder>}
+      {(current === undefined || tab === "history") && (
+        <KeyHistory name={name} current={current} revision={revision} />
+      )}
+    </>
+  );
+  const renderCurrent = (current: KeyValue) => {
     return (
       <>
         <Metadata kv={current} />
@@ -74,13 +74,12 @@ export function KeyView({ name }: { readonly name: string }) {
             <div class="actions">
               <ConfirmButton
                 label="Delete"
-                question={`Delete this key at revision ${current.mod_revision}?`}
+                question={`Delete ${formatKey(name)} at revision ${current.mod_revision}?`}
                 onConfirm={() => deleteKey(name, current)}
               />
             </div>
           )}
         </div>
-        {tab === "history" && history}
         {tab === "value" && (
           <SecretMask values={[current.value]}>
             <ValueView base64={current.value}>
@@ -96,12 +95,16 @@ export function KeyView({ name }: { readonly name: string }) {
     );
   };
   const base = drafts.value.get(name)?.base ?? editedKv;
+  const text = decodeText(bytesOf(name));
   const close = (): void => setEditedKv(undefined);
   return (
     <>
       <div class="toolbar">
         <h2 class="code">{formatKey(name)}</h2>
-        <CopyButton text={formatKey(name)} />
+        <CopyButton
+          text={text ?? formatKey(name)}
+          label={text === undefined ? "Copy escaped" : "Copy"}
+        />
       </div>
       {base === undefined ? (
         <QueryResult query={query}>{renderKey}</QueryResult>

@@ -1,11 +1,11 @@
-// The KV and Watch requests of the key browser. Keys are strings with one character per byte.
+// The requests of the key browser. Keys are strings with one character per byte.
 //
 // Browsing uses serializable reads so that it works without a quorum. Each write is a transaction
 // that compares the key's mod revision, so the console never overwrites a change that the operator
 // has not seen.
 
 import { signal } from "@preact/signals";
-import type { Replay } from "../../client/history.ts";
+import type { EnclosingSamples, HistorySource } from "../../client/history.ts";
 import {
   CorruptedReadError,
   checksumOf,
@@ -13,11 +13,15 @@ import {
   type RevertStore,
 } from "../../client/revert.ts";
 import type { ChangeList } from "../../client/revert-time.ts";
+import { type PageSource, readPages } from "../../client/rpc/pager.ts";
 import type { GuardedWrite } from "../../client/write-batcher.ts";
+import { newResponseHeader } from "../../wire/generated/codecs/rpc.ts";
+import type { RangeRequestInit } from "../../wire/generated/codecs/rpc-kv.ts";
 import { type KeyRange, prefixRange, readableParts } from "../access.ts";
 import { prefixEnd } from "../key-tree.ts";
 import {
   type ChangesResponse,
+  decodeBytes,
   decodeKey,
   type Int64,
   type KeyValue,
@@ -25,7 +29,8 @@ import {
   toNumber,
 } from "../messages.ts";
 import { ResponseTooLargeError } from "../response-text.ts";
-import { ApiError, call, errorOf, longCall, stream } from "./api.ts";
+import { byteString, bytesOf } from "../value-text.ts";
+import { ApiError, call, longCall } from "./api.ts";
 import { access } from "./permissions.ts";
 
 /** Counts the page's own writes, so that its views reload after each. */
@@ -52,12 +57,6 @@ export async function readKeys(from: string, end: string, limit: number): Promis
     if (names.length === limit) break;
   }
   return names;
-}
-
-/** Reads a key at a revision, by default the latest. Returns undefined if it does not exist. */
-export async function readKey(key: string, revision = 0): Promise<KeyValue | undefined> {
-  const request = { key: btoa(key), revision, serializable: true };
-  return (await call<RangeResponse>("kv/range", request)).kvs?.[0];
 }
 
 /** A write was rejected because the key is no longer as the operator saw it. */
@@ -163,30 +162,40 @@ export function deleteKey(key: string, expected: KeyValue): Promise<void> {
   return writeIfUnchanged(key, { op, expected, isDone: (current) => current === undefined });
 }
 
-/** The number of keys per range request of a revert, unless their values are too large. */
-const REVERT_PAGE_KEYS = 200;
+/** Bounds a page in which the values are much larger than in the previous one. */
+const MAX_REVERT_PAGE_KEYS = 200;
 
-/** Yields the keys under a prefix at a revision. */
-async function* readPrefix(
-  prefix: string,
-  revision: number,
+/** Reads one page for client/rpc/pager.ts. It has fewer keys if all of them would be too large. */
+async function readPage(
+  request: RangeRequestInit,
   abort: AbortSignal,
-): AsyncGenerator<KeyVersion> {
-  const request = { range_end: btoa(prefixEnd(prefix)), revision };
-  let limit = REVERT_PAGE_KEYS;
-  for (let from = prefix || "\0"; ; ) {
-    const body = { ...request, key: btoa(from), limit };
-    const page = await call<RangeResponse>("kv/range", body, abort).catch((error) => {
-      if (!(error instanceof ResponseTooLargeError) || limit === 1) throw error;
-    });
-    if (page === undefined) {
-      limit = Math.ceil(limit / 8);
-      continue;
-    }
-    const { kvs = [], more } = page;
-    yield* kvs.map(keyVersionOf);
-    if (!more) return;
-    from = `${decodeKey(kvs.at(-1)!.key)}\0`;
+): ReturnType<PageSource["range"]> {
+  const { revision, limit = 1 } = request;
+  const [key, rangeEnd] = [btoa(byteString(request.key!)), btoa(byteString(request.rangeEnd!))];
+  try {
+    const body = { key, range_end: rangeEnd, revision, limit };
+    const {
+      header,
+      kvs = [],
+      more = false,
+      count,
+    } = await call<RangeResponse>("kv/range", body, abort);
+    return {
+      header: { ...newResponseHeader(), revision: toNumber(header.revision) },
+      kvs: kvs.map((kv) => ({
+        key: decodeBytes(kv.key),
+        value: decodeBytes(kv.value),
+        lease: BigInt(kv.lease ?? 0),
+        modRevision: toNumber(kv.mod_revision),
+        createRevision: toNumber(kv.create_revision),
+        version: toNumber(kv.version),
+      })),
+      more,
+      count: toNumber(count),
+    };
+  } catch (error) {
+    if (!(error instanceof ResponseTooLargeError) || limit === 1) throw error;
+    return readPage({ ...request, limit: Math.ceil(limit / 8) }, abort);
   }
 }
 
@@ -210,7 +219,7 @@ interface NestedTxnResponse {
 export async function openRevertStore(
   prefix: string,
   targetRevision: number,
-  abort: AbortSignal,
+  { abort, onRead }: { readonly abort: AbortSignal; readonly onRead: (bytes: number) => void },
 ): Promise<RevertStore> {
   const key = btoa(prefix || "\0");
   const { header } = await call<RangeResponse>("kv/range", { key, count_only: true }, abort);
@@ -219,11 +228,20 @@ export async function openRevertStore(
       `Revision ${targetRevision} does not exist yet. The latest is ${header.revision}.`,
     );
   }
+  async function* readPrefix(revision: number): AsyncGenerator<KeyVersion> {
+    const range = { key: bytesOf(prefix || "\0"), rangeEnd: bytesOf(prefixEnd(prefix)), revision };
+    const source: PageSource = { range: (request) => readPage(request, abort) };
+    const sizes = { firstKeys: 1, maxKeys: MAX_REVERT_PAGE_KEYS };
+    for await (const { kvs } of readPages(source, range, sizes)) {
+      onRead(kvs.reduce((sum, kv) => sum + kv.key.length + kv.value.length, 0));
+      for (const kv of kvs) yield { ...kv, key: byteString(kv.key), value: byteString(kv.value) };
+    }
+  }
   return {
-    readTarget: () => readPrefix(prefix, targetRevision, abort),
+    readTarget: () => readPrefix(targetRevision),
     targetChecksum: () =>
       rangeChecksum({ key, range_end: btoa(prefixEnd(prefix)), revision: targetRevision }, abort),
-    readBase: () => readPrefix(prefix, toNumber(header.revision), abort),
+    readBase: () => readPrefix(toNumber(header.revision)),
     leaseExists: async (id) =>
       (await call<{ TTL?: Int64 }>("lease/timetolive", { ID: String(id) }, abort)).TTL !== "-1",
     write: async (writes) => {
@@ -258,37 +276,35 @@ export async function listChanges(
   return { changes, more: response.more === true, compactRevision };
 }
 
-interface WatchResponse {
-  readonly header?: { readonly revision?: Int64 };
-  readonly events?: readonly { readonly kv: KeyValue }[];
-  readonly compact_revision?: Int64;
-  readonly cancel_reason?: string;
+/** Returns the operations that client/history.ts needs. */
+export function historySource(name: string, abort: AbortSignal): HistorySource<KeyValue> {
+  const request = { key: btoa(name), serializable: true };
+  const deletions = (revision: number) => {
+    const body = { ...request, revision, limit: 1, deletes_only: true };
+    return call<ChangesResponse>("admin/changes", body, abort);
+  };
+  return {
+    read: async (revision) =>
+      (await call<RangeResponse>("kv/range", { ...request, revision }, abort)).kvs?.[0],
+    modRevisionOf: (kv) => toNumber(kv.mod_revision),
+    sizeOf: (kv) => kv.value?.length ?? 0,
+    lastDeletion: async (upTo) => toNumber((await deletions(upTo)).changes?.[0]?.revision),
+    compactRevision: async () => toNumber((await deletions(/* revision */ 0)).compact_revision),
+  };
 }
 
-/** A watch does not signal that it has caught up, so a replay ends after this idle timeout. */
-const REPLAY_IDLE_MS = 3000;
-
-/** Returns a watch for the deletions in a range. */
-export function deletionReplay({ key, rangeEnd }: KeyRange, abort: AbortSignal): Replay {
-  // One revision can delete any number of keys, so let the member split its responses.
-  const range = { key: btoa(key), range_end: btoa(rangeEnd), fragment: true };
-  const options = { idleTimeoutMs: REPLAY_IDLE_MS, abort };
-  return async function* (startRevision) {
-    const body = {
-      create_request: { ...range, start_revision: startRevision, filters: ["NOPUT"] },
-    };
-    let endRevision: number | undefined;
-    for await (const result of stream<WatchResponse>("watch", body, options)) {
-      if (result.cancel_reason !== undefined) throw errorOf({ message: result.cancel_reason });
-      // Replay only up to the revision that was current when the watch was created.
-      const end = (endRevision ??= toNumber(result.header?.revision));
-      const all = (result.events ?? []).map(({ kv }) => ({
-        key: decodeKey(kv.key),
-        revision: toNumber(kv.mod_revision),
-      }));
-      const deletions = all.filter(({ revision }) => revision <= end);
-      yield { compactRevision: toNumber(result.compact_revision), deletions };
-      if (deletions.length < all.length) return;
-    }
+/** Calls `Admin.RevisionAt`. */
+export async function revisionAt(
+  request: { readonly revision: number } | { readonly age_ms: number },
+  abort: AbortSignal,
+): Promise<EnclosingSamples & { readonly unixMs: number; readonly nowUnixMs: number }> {
+  const response = await call<Record<string, Int64>>("admin/revision-at", request, abort);
+  return {
+    unixMs: toNumber(response["unix_ms"]),
+    revision: toNumber(response["revision"]),
+    sampleUnixMs: toNumber(response["sample_unix_ms"]),
+    nextRevision: toNumber(response["next_revision"]),
+    nextSampleUnixMs: toNumber(response["next_sample_unix_ms"]),
+    nowUnixMs: toNumber(response["now_unix_ms"]),
   };
 }

@@ -10,6 +10,7 @@ import {
   certificateUser,
   continueWithoutPassword,
   hasPasswordLogin,
+  identity,
   logIn,
   loginPrompt,
   logOut,
@@ -69,20 +70,9 @@ addEventListener("hashchange", () => {
   fragment.value = location.hash;
 });
 
-/** A mistyped link can have a broken escape, or a character that is not a byte of a key. */
-function isWellFormed(subpath: string): boolean {
-  try {
-    btoa(decodeURIComponent(subpath));
-    return true;
-  } catch {
-    return false;
-  }
-}
-
 function App() {
   const health = useQuery<HealthReport>("admin/status", {}, HEALTH_POLL_MS);
-  const [, path = "", rest = ""] = /^#?\/?([a-z]*)\/?(.*)$/.exec(fragment.value) ?? [];
-  const subpath = isWellFormed(rest) ? rest : "";
+  const [, path = "", subpath = ""] = /^#?\/?([a-z]*)\/?(.*)$/.exec(fragment.value) ?? [];
   const route = ROUTES.find((candidate) => candidate.path === path) ?? ROUTES[0]!;
   useEffect(() => {
     document.title = `${route.title} – Quorate`;
@@ -93,7 +83,7 @@ function App() {
   // No data stays on the page while it asks for a login. Drafts and reverts are kept in work.ts.
   const renderContent = () => {
     if (loginPrompt.value === "none")
-      return <Page health={health} route={route} subpath={subpath} />;
+      return <Page key={identity.value} health={health} route={route} subpath={subpath} />;
     if (!hasNoQuorum || certificateUser.value !== undefined) return <LoginForm />;
     return (
       <>
@@ -220,6 +210,8 @@ function LogoutButton({ health }: { readonly health: HealthReport | undefined })
   const label = hasPasswordLogin.value ? `Log out ${user.value}` : `Switch user (${user.value})`;
   const leave = (): Promise<void> => {
     discardWork();
+    // The URL can name a key that the next user may not read.
+    location.replace(location.hash.replace(/^(#\/?[a-z]*).*/, "$1") || "#/");
     return logOut((health?.members ?? []).filter(runsEtcd).map(memberName));
   };
   return hasUnfinishedWork.value ? (

@@ -1,11 +1,18 @@
 // Hooks that poll the API. Polling pauses while the tab is hidden or a login is pending, and backs
 // off exponentially after errors. While requests fail, the last good response is kept, so that it
-// can be shown as outdated. It is dropped if the user is no longer allowed to see it.
+// can be shown as outdated. It is dropped if the user changes, or is no longer allowed to see it.
 
 import { useEffect, useRef, useState } from "preact/hooks";
 import type { MemberResult } from "../cluster-stats.ts";
-import { type HealthReport, memberName } from "../messages.ts";
-import { type ApiError, call, loginPrompt, PERMISSION_DENIED } from "./api.ts";
+import { type HealthReport, type MemberHealth, memberName } from "../messages.ts";
+import {
+  type ApiError,
+  call,
+  identity,
+  loginPrompt,
+  NoResponseError,
+  PERMISSION_DENIED,
+} from "./api.ts";
 
 const MAX_BACKOFF_MS = 30_000;
 /** A costly query waits at least this many times as long as it took, to limit the member's load. */
@@ -32,28 +39,40 @@ export function useQuery<T>(method: string, body: object, intervalMs: number): Q
 
 /**
  * Polls an Admin method once per member, through the member that serves this page. The results are
- * in the order of `health.members`. The query as a whole fails only if no member has data, with the
- * error of the serving member (`health.reporter_id`).
+ * in the order of `health.members`. The query as a whole fails only if the serving member
+ * (`health.reporter_id`) does not respond or denies permission, because that affects all results.
  */
 export function useMemberQuery<T>(
   health: HealthReport,
   { method, body, intervalMs }: { method: string; body?: object; intervalMs: number },
 ): Query<MemberResult<T>[]> {
-  const load = async (abort: AbortSignal): Promise<MemberResult<T>[]> => {
-    let ownError: unknown;
-    const results = await Promise.all(
-      (health.members ?? []).map(async (target): Promise<MemberResult<T>> => {
-        const member = memberName(target);
-        if (!target.reachable) return { member, data: undefined, error: "It is unreachable." };
-        try {
-          return { member, data: await call<T>(method, { ...body, member_id: target.id }, abort) };
-        } catch (error) {
-          if (target.id === health.reporter_id) ownError = error;
-          return { member, data: undefined, error: (error as ApiError).message };
-        }
+  const load: Load<MemberResult<T>[]> = async (abort, preview) => {
+    const members = health.members ?? [];
+    const results = members.map(
+      (target): MemberResult<T> => ({
+        member: memberName(target),
+        data: undefined,
+        error: target.reachable ? "Waiting for its response…" : "It is unreachable.",
       }),
     );
-    if (ownError !== undefined && results.every(({ data }) => data === undefined)) throw ownError;
+    let ownError: ApiError | undefined;
+    const ask = async ({ id, reachable }: MemberHealth, at: number): Promise<void> => {
+      if (!reachable) return;
+      const { member } = results[at]!;
+      try {
+        results[at] = { member, data: await call<T>(method, { ...body, member_id: id }, abort) };
+        // A member that hangs must not hold up the others.
+        preview([...results]);
+      } catch (error) {
+        if (id === health.reporter_id) ownError = error as ApiError;
+        results[at] = { member, data: undefined, error: (error as ApiError).message };
+      }
+    };
+    await Promise.all(members.map(ask));
+    const isCommon =
+      results.every(({ data }) => data === undefined) &&
+      (ownError instanceof NoResponseError || ownError?.code === PERMISSION_DENIED);
+    if (isCommon) throw ownError;
     return results;
   };
   const id = JSON.stringify([method, body]);
@@ -72,10 +91,12 @@ interface PollingOptions {
   readonly version?: unknown;
 }
 
-export function usePolling<T>(
-  load: (abort: AbortSignal) => Promise<T>,
-  { id, intervalMs, isPaused = loginPrompt.value !== "none", isCostly, version }: PollingOptions,
-): Query<T> {
+/** `preview` shows an incomplete result until the first complete one has arrived. */
+type Load<T> = (abort: AbortSignal, preview: (data: T) => void) => Promise<T>;
+
+export function usePolling<T>(load: Load<T>, options: PollingOptions): Query<T> {
+  const { intervalMs, isPaused = loginPrompt.value !== "none", isCostly, version } = options;
+  const id = identity.value + options.id;
   const [state, setState] = useState<{
     id: string;
     data?: T | undefined;
@@ -94,20 +115,24 @@ export function usePolling<T>(
     let timer = 0;
     let delayMs = intervalMs;
     let isLoading = false;
+    const preview = (data: T): void => {
+      if (controller.signal.aborted) return;
+      setState((old) => (old.id === id && old.updatedMs !== undefined ? old : { id, data }));
+    };
     const poll = async (): Promise<void> => {
       window.clearTimeout(timer);
       if (isLoading || document.hidden) return;
       isLoading = true;
       try {
         const beganMs = Date.now();
-        const data = await latestLoad.current(controller.signal);
+        const data = await latestLoad.current(controller.signal, preview);
         if (controller.signal.aborted) return;
         const updatedMs = Date.now();
         setState((old) => ({
           id,
           data,
           updatedMs,
-          previous: old.id === id ? old.data : undefined,
+          previous: old.id === id && old.updatedMs !== undefined ? old.data : undefined,
         }));
         delayMs = Math.max(intervalMs, isCostly ? COSTLY_IDLE_FACTOR * (updatedMs - beganMs) : 0);
       } catch (caught) {

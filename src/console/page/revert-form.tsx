@@ -4,6 +4,8 @@
 
 import { useEffect, useRef, useState } from "preact/hooks";
 import { countOf } from "../../base/english.ts";
+import { humanSize } from "../../base/human-size.ts";
+import { isCompacted } from "../../client/history.ts";
 import {
   planSections,
   REVERT_ACTIONS,
@@ -19,11 +21,9 @@ import {
   findAmbiguity,
 } from "../../client/revert-time.ts";
 import { capitalize } from "../format.ts";
-import { type Int64, toNumber } from "../messages.ts";
 import { formatKey } from "../value-text.ts";
-import { call } from "./api.ts";
 import { Choice, ConfirmButton, ErrorMessage } from "./components.tsx";
-import { listChanges, oldestRevision, openRevertStore } from "./kv.ts";
+import { listChanges, oldestRevision, openRevertStore, revisionAt } from "./kv.ts";
 import { type PlannedRevert, startRevert } from "./work.ts";
 import { Sections } from "./work-list.tsx";
 
@@ -54,16 +54,6 @@ interface Preview extends PlannedRevert {
   readonly clockNote: string;
 }
 
-type RevisionAtResponse = Record<
-  | "unix_ms"
-  | "revision"
-  | "sample_unix_ms"
-  | "next_revision"
-  | "next_sample_unix_ms"
-  | "now_unix_ms",
-  Int64
->;
-
 async function findRevision(
   prefix: string,
   settings: Settings,
@@ -74,16 +64,9 @@ async function findRevision(
   // differs.
   const sentUnixMs = Date.now();
   const request = { age_ms: sentUnixMs - new Date(settings.time).getTime() };
-  const response = await call<RevisionAtResponse>("admin/revision-at", request, signal);
-  const memberUnixMs = toNumber(response.now_unix_ms);
+  const samples = await revisionAt(request, signal);
+  const memberUnixMs = samples.nowUnixMs;
   const skew = clockSkewText({ memberUnixMs, sentUnixMs, receivedUnixMs: Date.now() });
-  const samples = {
-    unixMs: toNumber(response.unix_ms),
-    revision: toNumber(response.revision),
-    sampleUnixMs: toNumber(response.sample_unix_ms),
-    nextRevision: toNumber(response.next_revision),
-    nextSampleUnixMs: toNumber(response.next_sample_unix_ms),
-  };
   const ambiguity = await findAmbiguity(samples, (upTo) => listChanges(prefix, upTo, signal));
   const clockNote =
     skew === undefined
@@ -95,12 +78,18 @@ async function findRevision(
 async function loadPreview(
   prefix: string,
   settings: Settings,
-  controller: AbortController,
+  {
+    controller,
+    onProgress,
+  }: { readonly controller: AbortController; readonly onProgress: (readBytes: number) => void },
 ): Promise<Preview | Ambiguity> {
   const { signal } = controller;
   const target = await findRevision(prefix, settings, signal);
   if ("samples" in target) return target;
-  const revert = new Revert(await openRevertStore(prefix, target.revision, signal), {
+  let readBytes = 0;
+  const onRead = (bytes: number): void => onProgress((readBytes += bytes));
+  const store = await openRevertStore(prefix, target.revision, { abort: signal, onRead });
+  const revert = new Revert(store, {
     prefix,
     actions: settings.actions,
     detachExpiredLeases: false,
@@ -110,12 +99,8 @@ async function loadPreview(
 }
 
 /** Adds what the member's error leaves out: how far back the history reaches. */
-async function failureText(
-  prefix: string,
-  { message }: Error,
-  signal: AbortSignal,
-): Promise<string> {
-  if (!/has been compacted/.test(message)) return message;
+async function failureText(prefix: string, error: Error, signal: AbortSignal): Promise<string> {
+  if (!isCompacted(error)) return error.message;
   const oldest = await oldestRevision(prefix, signal).then(
     (revision) => ` The oldest usable revision is ${revision}.`,
     () => "",
@@ -164,7 +149,9 @@ export function RevertForm(props: { readonly prefix: string; readonly onClose: (
     reset();
     setActivity("Comparing the keys…");
     const { current } = controller;
-    await loadPreview(prefix, settings, current).then(
+    const onProgress = (readBytes: number): void =>
+      setActivity(`Comparing the keys… ${humanSize(readBytes)} read.`);
+    await loadPreview(prefix, settings, { controller: current, onProgress }).then(
       (found) => ("samples" in found ? setAmbiguity(found) : setPreview(found)),
       async (reason: Error) => setError(await failureText(prefix, reason, current.signal)),
     );
@@ -210,15 +197,15 @@ export function RevertForm(props: { readonly prefix: string; readonly onClose: (
               {ACTION_LABELS[action]}
             </label>
           ))}
-          <div class="actions">
-            <button type="submit" class="primary">
-              Show plan
-            </button>
-            <button type="button" onClick={props.onClose}>
-              Close
-            </button>
-          </div>
         </fieldset>
+        <div class="actions">
+          <button type="submit" class="primary" disabled={activity !== undefined}>
+            Show plan
+          </button>
+          <button type="button" onClick={props.onClose}>
+            Close
+          </button>
+        </div>
       </form>
       <p role="status">{activity ?? (preview && statusText(preview))}</p>
       <ErrorMessage message={error} />

@@ -2,11 +2,11 @@
 
 import { shortDurationText } from "../../base/duration-text.ts";
 import { humanSize } from "../../base/human-size.ts";
+import { breakDown } from "../../base/prefix-breakdown.ts";
 import { usageText } from "../../wire/health-report.ts";
 import { capitalize, formatCount } from "../format.ts";
 import { decodeKey, type Int64, toNumber } from "../messages.ts";
-import { breakDown } from "../prefix-breakdown.ts";
-import { formatKey } from "../value-text.ts";
+import { decodeUrlKey, formatKey } from "../value-text.ts";
 import {
   Breadcrumbs,
   Card,
@@ -86,7 +86,7 @@ const MAX_DEPTH = 5;
 
 /** `subpath` is the percent-encoded prefix to break down. */
 export function StoragePage({ subpath }: { readonly subpath: string }) {
-  const prefix = btoa(decodeURIComponent(subpath));
+  const prefix = btoa(decodeUrlKey(subpath));
   const usage = useQuery<UsageResponse>("admin/usage", { prefix, depth: MAX_DEPTH }, POLL_MS);
   const forecast = useQuery<ForecastResponse>("admin/forecast", {}, POLL_MS);
   return (
@@ -170,7 +170,7 @@ function growthText(forecast: ForecastResponse): string {
 
 function Findings({ findings }: { readonly findings: readonly Finding[] }) {
   return (
-    <Card title="Causes of growth">
+    <Card title="Causes of growth" aside="In the whole database">
       {findings.map(({ subject, text, advice }) => (
         <article key={text} class="problem">
           {subject !== undefined && (
@@ -223,7 +223,7 @@ const PREFIX_COUNTER_COLUMNS: readonly Column<PrefixUsage>[] = [
 function Prefixes(props: { readonly rows: readonly PrefixUsage[]; readonly uptimeMs: number }) {
   // The first row is the requested prefix.
   const [parent = {}] = props.rows;
-  const children = breakDown(props.rows, totalBytes);
+  const children = breakDown(props.rows, totalBytes, ({ prefix }) => decodeKey(prefix) === "/");
   const parentName = decodeKey(parent.prefix);
   const rows = [...children, remainder(parent, children)].filter((row) => totalBytes(row) > 0);
   const columns: Column<PrefixUsage>[] = [
@@ -326,7 +326,7 @@ function TopKeys(props: {
 }) {
   const { title, keys, column } = props;
   return (
-    <Card title={title}>
+    <Card title={title} aside="In the whole database">
       {keys.length === 0 ? (
         <Placeholder>None.</Placeholder>
       ) : (

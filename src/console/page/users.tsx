@@ -3,7 +3,7 @@
 import { decodeKey, type Permission } from "../messages.ts";
 import { formatRange } from "../value-text.ts";
 import { call } from "./api.ts";
-import { Card, type Column, PageHeader, QueryResult, Table } from "./components.tsx";
+import { AsOf, Card, type Column, PageHeader, QueryResult, Table } from "./components.tsx";
 import { usePolling } from "./queries.ts";
 
 interface User {
@@ -70,7 +70,9 @@ export function UsersPage() {
   const query = usePolling(load, { id: "users", intervalMs: POLL_MS });
   return (
     <>
-      <PageHeader title="Users and roles" />
+      <PageHeader title="Users and roles">
+        <AsOf unixMs={query.updatedMs} onRefresh={query.refresh} />
+      </PageHeader>
       <QueryResult query={query}>
         {({ enabled, users, roles, userCount, roleCount }) => (
           <>

@@ -5,7 +5,7 @@ import { useMemo, useState } from "preact/hooks";
 import { diffValues } from "../diff.ts";
 import { formatCount } from "../format.ts";
 import { decodeBytes } from "../messages.ts";
-import { availableFormats, formatValue, type ValueFormat } from "../value-text.ts";
+import { availableFormats, decodeText, formatValue, type ValueFormat } from "../value-text.ts";
 import { Choice, CopyButton, Placeholder, Size } from "./components.tsx";
 
 /** Longer values are truncated until the operator expands them, because wrapping them is slow. */
@@ -23,6 +23,8 @@ export function ValueView(props: {
   const formats = useMemo(() => availableFormats(value), [value]);
   const format = preferred !== undefined && formats.includes(preferred) ? preferred : formats[0]!;
   const text = useMemo(() => formatValue(value, format), [value, format]);
+  // The clipboard holds only text.
+  const exactText = useMemo(() => decodeText(value), [value]);
   const isTruncated = !isExpanded && text.length > MAX_PREVIEW_CHARACTERS;
   return (
     <>
@@ -38,7 +40,14 @@ export function ValueView(props: {
             <Size bytes={value.length} />
             {formats.includes("Text") && value.at(-1) === NEWLINE && ", ends with a newline"}
           </span>
-          <CopyButton text={text} />
+          {exactText === undefined ? (
+            <CopyButton text={text} label={`Copy as ${format}`} />
+          ) : (
+            <CopyButton text={exactText} />
+          )}
+          <button type="button" class="link" onClick={() => download(value)}>
+            Download
+          </button>
           {props.children}
         </div>
       </div>
@@ -57,6 +66,14 @@ export function ValueView(props: {
       )}
     </>
   );
+}
+
+function download(value: Uint8Array<ArrayBuffer>): void {
+  const link = document.createElement("a");
+  link.href = URL.createObjectURL(new Blob([value], { type: "application/octet-stream" }));
+  link.download = "value";
+  link.click();
+  URL.revokeObjectURL(link.href);
 }
 
 const LINE_CLASSES = { "+": "added", "-": "removed", " ": "", "…": "note" };

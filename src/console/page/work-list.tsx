@@ -3,9 +3,10 @@
 import { useEffect, useRef } from "preact/hooks";
 import { countOf } from "../../base/english.ts";
 import {
+  compactedText,
   type ReportSection,
   resultText,
-  unplannedSkipSections,
+  skipSections,
   writeCount,
 } from "../../client/revert.ts";
 import { formatCount } from "../format.ts";
@@ -29,7 +30,7 @@ export function WorkList() {
       {[...reverts.value].map(([planned, state]) => (
         <RevertStatus key={planned} planned={planned} state={state} />
       ))}
-      {hiddenDrafts.map(([id, { keyText }]) => (
+      {hiddenDrafts.map(([id, { keyText, isSaving }]) => (
         <div key={id} class="card work">
           <div class="toolbar">
             <p>
@@ -38,11 +39,15 @@ export function WorkList() {
             </p>
             <div class="actions">
               <a href={id === NEW_KEY ? "#/keys/?new" : pageUrl("keys/at", id)}>Continue editing</a>
-              <ConfirmButton
-                label="Discard"
-                question="Discard this draft?"
-                onConfirm={async () => setDraft(id, undefined)}
-              />
+              {isSaving ? (
+                <span class="note">Saving…</span>
+              ) : (
+                <ConfirmButton
+                  label="Discard"
+                  question="Discard this draft?"
+                  onConfirm={async () => setDraft(id, undefined)}
+                />
+              )}
             </div>
           </div>
         </div>
@@ -82,12 +87,10 @@ function RevertStatus(props: { readonly planned: PlannedRevert; readonly state: 
       </p>
       {state.kind === "incomplete" && (
         <ErrorMessage
-          message={`The revert is incomplete. ${state.reason} More keys may have been written. It is safe to repeat for revision ${revision}.`}
+          message={`The revert is incomplete. ${state.reason} More keys may have been written. ${state.isCompacted ? compactedText(revision) : `It is safe to repeat for revision ${revision}.`}`}
         />
       )}
-      {state.kind !== "running" && (
-        <Sections sections={unplannedSkipSections(plan, revert.result)} />
-      )}
+      {state.kind !== "running" && <Sections sections={skipSections(revert.result)} />}
     </div>
   );
 }

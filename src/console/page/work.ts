@@ -3,6 +3,7 @@
 // secrets, so the browser asks before it leaves the page.
 
 import { batch, computed, effect, signal } from "@preact/signals";
+import { isCompacted } from "../../client/history.ts";
 import type { Revert, RevertReport } from "../../client/revert.ts";
 import type { KeyValue } from "../messages.ts";
 import type { ValueInput } from "../value-input.ts";
@@ -15,6 +16,8 @@ export interface Draft {
   /** The version that is being edited. If undefined, the key must not exist. */
   readonly base: KeyValue | undefined;
   readonly input: ValueInput;
+  /** True while its write is in flight. */
+  readonly isSaving?: boolean;
 }
 
 /** The ID of the draft of a new key. Other drafts have their key as ID, which is never empty. */
@@ -44,7 +47,7 @@ export interface PlannedRevert {
 export type RevertState =
   | { readonly kind: "running"; readonly doneCount: number }
   | { readonly kind: "finished" }
-  | { readonly kind: "incomplete"; readonly reason: string };
+  | { readonly kind: "incomplete"; readonly reason: string; readonly isCompacted: boolean };
 
 /** The reverts that are running, or whose result the operator has not dismissed. */
 export const reverts = signal<ReadonlyMap<PlannedRevert, RevertState>>(new Map());
@@ -59,9 +62,9 @@ export function startRevert(planned: PlannedRevert): void {
     .apply((doneCount) => setState({ kind: "running", doneCount }))
     .then(
       () => setState({ kind: "finished" }),
-      ({ message }: Error) => {
-        const reason = controller.signal.aborted ? "You stopped it." : message;
-        setState({ kind: "incomplete", reason });
+      (error: Error) => {
+        const reason = controller.signal.aborted ? "You stopped it." : error.message;
+        setState({ kind: "incomplete", reason, isCompacted: isCompacted(error) });
       },
     )
     .then(() => ownWriteCount.value++);

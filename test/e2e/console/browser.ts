@@ -7,6 +7,8 @@ import { createRequire } from "node:module";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { Client } from "../../../src/client/rpc/client.ts";
+import { encodeUrlKey } from "../../../src/console/value-text.ts";
+import { atIntervals, until } from "../../support/until.ts";
 
 const PLAYWRIGHT = "playwright-core@1.66.1";
 const AXE = "axe-core@4.14.1";
@@ -38,6 +40,8 @@ interface Locator {
   last(): Locator;
   getByRole(role: string, options?: object): Locator;
   waitFor(options?: object): Promise<void>;
+  isDisabled(): Promise<boolean>;
+  boundingBox(): Promise<{ x: number; width: number }>;
   inputValue(): Promise<string>;
   setInputFiles(file: object): Promise<void>;
   allTextContents(): Promise<string[]>;
@@ -60,11 +64,18 @@ export interface Page {
   setViewportSize(size: object): Promise<void>;
   evaluate<T>(script: string): Promise<T>;
   route(url: string, handler: (route: Route) => unknown, options?: object): Promise<unknown>;
-  context(): { grantPermissions(names: string[]): Promise<void> };
+  unroute(url: string): Promise<void>;
+  waitForEvent(event: "download"): Promise<{ path(): Promise<string> }>;
+  readonly keyboard: { type(text: string): Promise<void> };
+  context(): {
+    grantPermissions(names: string[]): Promise<void>;
+    newCDPSession(page: Page): Promise<{ send(method: string, body: object): Promise<unknown> }>;
+  };
   close(): Promise<void>;
 }
 
 interface Route {
+  request(): { postData(): string | null };
   continue(): Promise<void>;
   fetch(): Promise<unknown>;
   abort(): Promise<void>;
@@ -131,7 +142,8 @@ export async function checkAccessibility(page: Page): Promise<void> {
   assert.deepEqual(violations, [], await page.evaluate<string>("location.hash"));
 }
 
-export const keyRoute = (key: string): string => `keys/at/${encodeURIComponent(key)}`;
+export const keyRoute = (key: string): string => `keys/at/${encodeUrlKey(key)}`;
+export const prefixRoute = (prefix: string): string => `keys/${encodeUrlKey(prefix)}`;
 
 /** Navigates without reloading the page. */
 export async function navigate(page: Page, address: string): Promise<void> {
@@ -198,6 +210,33 @@ export function mainText(page: Page): Promise<string> {
 /** Makes every query poll, as it does when the tab becomes visible. This only saves time. */
 export async function pollNow(page: Page): Promise<void> {
   await page.evaluate(`document.dispatchEvent(new Event("visibilitychange"))`);
+}
+
+export async function pollUntil(page: Page, pattern: RegExp): Promise<void> {
+  const isShown = () => pollNow(page).then(async () => pattern.test(await mainText(page)));
+  await until(isShown, { ...atIntervals, what: String(pattern) });
+}
+
+/** Holds the requests to `url` until the returned function is called. */
+export async function holdRequests(page: Page, url: string): Promise<() => void> {
+  let release = (): void => {};
+  const released = new Promise<void>((resolve) => (release = resolve));
+  // The page may have canceled the request meanwhile.
+  await page.route(url, (route) => released.then(() => route.continue()).catch(() => {}));
+  return release;
+}
+
+/** Slows down the page's link in both directions. */
+export async function limitLink(page: Page, mbitPerSecond: number): Promise<void> {
+  const bytesPerSecond = mbitPerSecond * 125_000;
+  const session = await page.context().newCDPSession(page);
+  await session.send("Network.enable", {});
+  await session.send("Network.emulateNetworkConditions", {
+    offline: false,
+    latency: 0,
+    downloadThroughput: bytesPerSecond,
+    uploadThroughput: bytesPerSecond,
+  });
 }
 
 /** Returns the revision of the write. */

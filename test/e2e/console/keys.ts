@@ -1,7 +1,7 @@
 // The key browser acts on the chosen prefix, keeps bytes exact, and loses no work.
 
 import assert from "node:assert/strict";
-import { mkdtempSync } from "node:fs";
+import { mkdtempSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import type { Client } from "../../../src/client/rpc/client.ts";
 import { prefixEnd } from "../../../src/console/key-tree.ts";
@@ -13,11 +13,13 @@ import {
   click,
   confirm,
   folder,
+  holdRequests,
   keyRoute,
   mainText,
   navigate,
   openPage,
   type Page,
+  prefixRoute,
   put,
   readValue,
   type Scenario,
@@ -25,12 +27,16 @@ import {
   see,
 } from "./browser.ts";
 
-function scenario(name: string, run: (page: Page, client: Client) => Promise<void>): Scenario {
+export function scenario(
+  name: string,
+  run: (page: Page, client: Client) => Promise<void>,
+  extraFlags: readonly string[] = [],
+): Scenario {
   return {
     name,
     async run(browser) {
       const dataDir = join(mkdtempSync(join(folder, "keys-")), "m1");
-      const flags = ["--console=write"];
+      const flags = ["--console=write", ...extraFlags];
       const member = await MemberProcess.start(OUR_ETCD, dataDir, await freePorts(), flags);
       const page = await openPage(browser, member.endpoint);
       try {
@@ -43,14 +49,12 @@ function scenario(name: string, run: (page: Page, client: Client) => Promise<voi
   };
 }
 
-const prefixRoute = (prefix: string): string => `keys/${encodeURIComponent(prefix)}`;
-
-function rangeOf(prefix: string) {
+export function rangeOf(prefix: string): { key: Buffer; rangeEnd: Buffer } {
   return { key: Buffer.from(prefix), rangeEnd: Buffer.from(prefixEnd(prefix)) };
 }
 
 /** Returns the revision of the last write. */
-async function putMany({ kv }: Client, prefix: string, count: number): Promise<number> {
+export async function putMany({ kv }: Client, prefix: string, count: number): Promise<number> {
   let revision = 0;
   for (let from = 0; from < count; from += 100) {
     const success = Array.from({ length: 100 }, (_, i) => ({
@@ -61,7 +65,7 @@ async function putMany({ kv }: Client, prefix: string, count: number): Promise<n
   return revision;
 }
 
-async function showPlan(page: Page, revision: number): Promise<void> {
+export async function showPlan(page: Page, revision: number): Promise<void> {
   await click(page, "Revision");
   await page.getByLabel("Revert to revision").fill(String(revision));
   await click(page, "Show plan");
@@ -308,6 +312,95 @@ async function refreshLists(page: Page, client: Client): Promise<void> {
   }
 }
 
+async function editCrlf(page: Page, client: Client): Promise<void> {
+  const field = page.getByLabel("New value");
+  const append = async (text: string): Promise<void> => {
+    await field.press("ControlOrMeta+End");
+    await page.keyboard.type(text);
+  };
+  await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
+  await put(client, "ini", "a\r\nb\r\n");
+  await navigate(page, keyRoute("ini"));
+  await click(page, "Edit");
+  await click(page, "Escaped");
+  await append("C:\\dir");
+  await click(page, "Text");
+  await see(page, "Correct the value first");
+  assert.equal(await page.getByRole("button", { name: "Save" }).isDisabled(), true);
+  await click(page, "Cancel");
+
+  await click(page, "Edit");
+  await append("C:\\dir\nd\n");
+  await page.evaluate(String.raw`navigator.clipboard.writeText("x\r\ny")`);
+  await field.press("ControlOrMeta+Home");
+  await field.press("ControlOrMeta+v");
+  await see(page, /^21 bytes/);
+  await page.keyboard.type("!");
+  await screenshot(page, "crlf-editor");
+  const release = await holdRequests(page, "**/v3/kv/txn");
+  await click(page, "Save");
+  await see(page, "Saving…");
+  assert.equal(await page.getByRole("button", { name: "Cancel" }).isDisabled(), true);
+  release();
+  await page.locator("pre", { hasText: "y!a" }).waitFor();
+  const expected = "x\r\ny!a\r\nb\r\nC:\\dir\r\nd\r\n";
+  assert.equal(await readValue(client, "ini"), expected);
+
+  await click(page, "Hex");
+  await page.getByRole("button", { name: "Copy", exact: true }).last().click();
+  await see(page, "Copied");
+  assert.equal(await page.evaluate("navigator.clipboard.readText()"), expected);
+  const [download] = await Promise.all([page.waitForEvent("download"), click(page, "Download")]);
+  assert.equal(readFileSync(await download.path(), "utf8"), expected);
+}
+
+async function recreateLeasedKey(page: Page, client: Client): Promise<void> {
+  for (const [key, note] of [
+    ["alive", /reattached to lease/],
+    ["revoked", /will never expire/],
+  ] as const) {
+    const { id } = await client.lease.leaseGrant({ ttl: 3000 });
+    await put(client, key, `old ${key}`, id);
+    await navigate(page, keyRoute(key));
+    await see(page, `old ${key}`);
+    await click(page, "Edit");
+    await page.getByLabel("New value").fill("edited");
+    if (key === "alive") await client.kv.deleteRange({ key: Buffer.from(key) });
+    else await client.lease.leaseRevoke({ id });
+    await click(page, "Save");
+    await see(page, note);
+    await click(page, "Recreate the key");
+    await page.locator("pre", { hasText: "edited" }).waitFor();
+    const [recreated] = (await client.kv.range({ key: Buffer.from(key) })).kvs;
+    assert.equal(recreated!.lease, key === "alive" ? id : 0n);
+  }
+}
+
+async function tellNamesApart(page: Page, client: Client): Promise<void> {
+  for (const name of ["a b", "a  b", "a b ", " a b", "a\u00a0b", "鍵"]) {
+    await put(client, `/n/${name}`, `value of ${name}`);
+  }
+  await page.evaluate(`location.hash = "#/keys/at//n/鍵"`);
+  await see(page, "value of 鍵");
+  await page.getByRole("link", { name: "鍵" }).waitFor();
+  const names = `[...document.querySelectorAll(".entries a")].map((link) => link.innerText)`;
+  assert.deepEqual(await page.evaluate(names), [
+    "\\x20a b",
+    "a\\x20\\x20b",
+    "a b",
+    "a b\\x20",
+    "a\\u{a0}b",
+    "鍵",
+  ]);
+  await page.getByRole("link", { name: "a b\\x20" }).click();
+  await page.getByRole("heading", { name: "/n/a b\\x20" }).waitFor();
+  await screenshot(page, "similar-names");
+  await confirm(page, "Delete");
+  await see(page, "This key does not exist.");
+  assert.equal(await readValue(client, "/n/a b "), undefined);
+  assert.equal(await readValue(client, "/n/a b"), "value of a b");
+}
+
 export const KEY_SCENARIOS: readonly Scenario[] = [
   scenario("Revert and Deleted act on the prefix that was typed", actOnTypedPrefix),
   scenario("any bytes can be entered and edited", keepBytes),
@@ -320,4 +413,7 @@ export const KEY_SCENARIOS: readonly Scenario[] = [
     expected: /ERR_FAILED/,
   },
   scenario("the list refreshes, and keeps search results", refreshLists),
+  scenario("a value with CRLF is edited, copied and downloaded exactly", editCrlf),
+  scenario("a key that is deleted during an edit is recreated with its lease", recreateLeasedKey),
+  scenario("similar names look different, and any name can be typed in a link", tellNamesApart),
 ];

@@ -18,18 +18,12 @@ import {
   mainText,
   navigate,
   openPage,
-  type Page,
-  pollNow,
+  pollUntil,
   put,
   type Scenario,
   screenshot,
   see,
 } from "./browser.ts";
-
-async function pollUntil(page: Page, pattern: RegExp): Promise<void> {
-  const isShown = () => pollNow(page).then(async () => pattern.test(await mainText(page)));
-  await until(isShown, { ...atIntervals, what: String(pattern) });
-}
 
 async function stopMembers(browser: Browser): Promise<void> {
   const directory = mkdtempSync(join(folder, "outage-"));

@@ -16,6 +16,7 @@ import {
   openPage,
   type Page,
   pollNow,
+  pollUntil,
   put,
   type Scenario,
   screenshot,
@@ -32,7 +33,7 @@ function scenario(name: string, run: (page: Page, api: Api) => Promise<void>): S
     expected: /status of 40[013]/,
     async run(browser) {
       const dataDir = join(mkdtempSync(join(folder, "session-")), "m1");
-      const flags = ["--bcrypt-cost=4"];
+      const flags = ["--bcrypt-cost=4", "--quota-backend-bytes=2000000"];
       const member = await MemberProcess.start(OUR_ETCD, dataDir, await freePorts(), flags);
       const { client, endpoint } = member;
       for (const key of ["/t/a", "/t/b", "/items/item-1", "/items/item-2", "/own/x", "/z"]) {
@@ -133,6 +134,7 @@ async function endSessions(page: Page, api: Api): Promise<void> {
   await eventually(async () => assert.match(await read(), /invalid auth token/));
 
   await logIn(page, "root", "words");
+  await navigate(page, keyRoute("/own/x"));
   await page.getByRole("button", { name: "Edit" }).waitFor();
   await api("auth/disable");
   await pollNow(page);
@@ -143,7 +145,36 @@ async function endSessions(page: Page, api: Api): Promise<void> {
   assert.equal(await page.evaluate("sessionStorage.length"), 0);
 }
 
+async function switchUsers(page: Page, api: Api): Promise<void> {
+  const value = btoa("v".repeat(20_000));
+  for (let n = 0, response = ""; !response.includes("space exceeded"); n++) {
+    response = await api("kv/put", { key: btoa(`/payroll/${n}`), value });
+  }
+  await logIn(page, "root", "words");
+  await pollUntil(page, /The largest prefixes are \/payroll\//);
+  await navigate(page, keyRoute("/payroll/0"));
+  await see(page, "Create revision");
+  await page.route("**/v3/admin/status", (route) => route.abort());
+  await click(page, "Log out root");
+  await page.getByLabel("Password").waitFor();
+  await page.evaluate(`new MutationObserver(() => {
+    window.hasLeaked ||= document.body.innerHTML.includes("payroll");
+  }).observe(document.body, { subtree: true, childList: true, characterData: true })`);
+  await logIn(page, "bob", "words");
+  await see(page, "Log out bob");
+  assert.doesNotMatch(await page.evaluate("location.href"), /payroll/);
+  await navigate(page, "");
+  await see(page, "not responding");
+  await page.unroute("**/v3/admin/status");
+  await pollUntil(page, /^CRITICAL: the backend quota is exhausted/);
+  assert.equal(await page.evaluate("window.hasLeaked"), false);
+}
+
 export const SESSION_SCENARIOS: readonly Scenario[] = [
   scenario("a restricted user is offered only what they may do", browseAsRestrictedUser),
   scenario("a session ends completely, but a draft survives its expiry", endSessions),
+  {
+    ...scenario("nothing that root has fetched is shown to the next user", switchUsers),
+    expected: /status of 40[013]|ERR_FAILED/,
+  },
 ];

@@ -6,8 +6,7 @@ import { test } from "node:test";
 import { generateIdentity, identityToRecipient } from "age-encryption";
 import { lastBackupOf } from "../../../src/console/last-backup.ts";
 import type { HealthReport } from "../../../src/console/messages.ts";
-import { readLines } from "../../../src/console/response-text.ts";
-import { callAsConsole, postAsConsole } from "../../support/console-calls.ts";
+import { callAsConsole } from "../../support/console-calls.ts";
 import { BARE_ENVIRONMENT, MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { startMemoryBucket } from "../../support/memory-bucket.ts";
 import { freePorts } from "../../support/ports.ts";
@@ -30,15 +29,6 @@ test("the page, its runbooks and its requests work under a proxy's path prefix",
   const runbook = await fetch(new URL("console/runbooks/backup-failed.md", page.url));
   assert.match(await runbook.text(), /^# /);
   assert.equal((await callAsConsole<HealthReport>(endpoint, "admin/status")).status, "HEALTHY");
-
-  await member.client.kv.put({ key: Buffer.from("k") });
-  const body = { create_request: { key: btoa("k"), start_revision: 1 } };
-  const messages: { result: { events?: { kv: { key: string } }[] } }[] = [];
-  for await (const lines of readLines((await postAsConsole(endpoint, "watch", { body })).body)) {
-    messages.push(...lines.map((line) => JSON.parse(line)));
-    if (messages.length >= 2) break;
-  }
-  assert.equal(messages[1]!.result.events![0]!.kv.key, btoa("k"));
 });
 
 interface BackupList {

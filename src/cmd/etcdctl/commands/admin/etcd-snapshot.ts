@@ -7,13 +7,12 @@ import { randomUUID } from "node:crypto";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { type UsageSource, usageParts } from "../../../../additions/admin/admin.ts";
-import { findChanges } from "../../../../additions/admin/changes.ts";
+import { findChanges, findDeletedKeys } from "../../../../additions/admin/changes.ts";
 import { TopKeysScan } from "../../../../additions/usage/usage.ts";
 import { assert } from "../../../../base/assert.ts";
 import { humanSize } from "../../../../base/human-size.ts";
 import { Job } from "../../../../base/job.ts";
 import { latin1 } from "../../../../base/latin1.ts";
-import type { HistoryEvent } from "../../../../client/history.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
 import { Maintenance } from "../../../../client/rpc/generated/maintenance.ts";
 import { withinAnnouncedSize } from "../../../../client/rpc/snapshot-size.ts";
@@ -34,13 +33,16 @@ import {
 import { ReusedMemory } from "../../../../storage/bolt/scan.ts";
 import { checkDiskSpace, WAL_RESERVE_BYTES } from "../../../../storage/disk-space.ts";
 import type { RecordVisitor } from "../../../../storage/overlay.ts";
-import { decodeKeyValue, type KeyValue } from "../../../../wire/generated/messages/kv.ts";
+import type { KeyValue } from "../../../../wire/generated/messages/kv.ts";
 import {
   type ChangesRequest,
   type ChangesResponse,
+  type DeletedKeysRequest,
+  type DeletedKeysResponse,
   decodeUsageResponse,
   encodeUsageResponse,
   newChangesRequest,
+  newDeletedKeysRequest,
   type RangeChecksumRequest,
   type UsageRequest,
   type UsageResponse,
@@ -169,33 +171,8 @@ export class EtcdSnapshot {
     return (node) => recentLockAttempts.get(node) ?? 0;
   }
 
-  /**
-   * Returns the newest `limit` events of a key up to a revision, newest first. For both, 0 means no
-   * bound.
-   * @throws RpcError if the revision is after the snapshot
-   */
-  historyOf(
-    key: Uint8Array,
-    { upTo, limit }: { readonly upTo: number; readonly limit: number },
-  ): { revision: number; events: HistoryEvent<KeyValue>[]; compactRevision: number } {
-    const { currentRevision } = this.#mvcc;
-    const revision = upTo || currentRevision;
-    if (revision > currentRevision) throw this.#mvcc.revisionError(revision);
-    const compactRevision = Math.max(0, this.#mvcc.compactRevision);
-    const events: HistoryEvent<KeyValue>[] = [];
-    this.#mvcc.scanRecords(1, 0, (main, _, isTombstone, ...record) => {
-      if (main > revision || revision < compactRevision) return false;
-      const version = decodeKeyValue(...record);
-      if (Buffer.compare(version.key, key) !== 0) return true;
-      // An unfinished compaction has left some of the records that it supersedes.
-      if (main <= compactRevision) events.length = 0;
-      const readRevision = Math.max(main, compactRevision);
-      if (!isTombstone) events.push({ kind: "put", revision: main, version, readRevision });
-      else if (main >= compactRevision) events.push({ kind: "delete", revision: main });
-      if (limit > 0 && events.length > limit) events.shift();
-      return true;
-    });
-    return { revision, events: events.reverse(), compactRevision };
+  get revision(): number {
+    return this.#mvcc.currentRevision;
   }
 
   /**
@@ -225,7 +202,14 @@ export class EtcdSnapshot {
     const list = Job.runSync(
       findChanges(this.#mvcc, { ...newChangesRequest(), ...request, revision }),
     );
-    return { ...list, header: { ...newResponseHeader(), revision: this.#mvcc.currentRevision } };
+    return { ...list, header: { ...newResponseHeader(), revision: this.revision } };
+  }
+
+  deletedKeys(request: Partial<DeletedKeysRequest>): DeletedKeysResponse {
+    const list = Job.runSync(
+      findDeletedKeys(this.#mvcc, { ...newDeletedKeysRequest(), ...request }),
+    );
+    return { ...list, header: { ...newResponseHeader(), revision: this.revision } };
   }
 }
 

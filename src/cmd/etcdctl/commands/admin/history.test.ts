@@ -6,8 +6,10 @@ import { run } from "../../../../../test/support/fake-etcdctl.ts";
 import { bytes } from "../../../../client/rpc/bytes.ts";
 import {
   decodeChangesRequest,
+  decodeDeletedKeysRequest,
   decodeRevisionAtRequest,
   encodeChangesResponse,
+  encodeDeletedKeysResponse,
   encodeRevisionAtResponse,
 } from "../../../../wire/generated/messages/quorate.ts";
 import {
@@ -73,4 +75,26 @@ test("the printed command undoes a whole burst of deletions, even beyond --limit
     "To undo 150 deletions at revisions 12 to 310, and any later ones:\n  etcdctl revert /registry/ --to-revision 11 --only restore",
   ]);
   assert.match(out, /--kubernetes-namespace/);
+});
+
+test("the printed command undoes all of a revision that both put and deleted keys", async () => {
+  const { out } = await run(["history", "--prefix", "/a/"], {
+    respond: () => encodeChangesResponse({ changes: [{ revision: 7, puts: 1, deletes: 1 }] }),
+  });
+  assert.match(out, /revision 7 and later:\n {2}etcdctl revert \/a\/ --to-revision 6\n/);
+});
+
+test("deleted keys are read in pages up to --limit, and the rest is counted", async () => {
+  const all = [9, 8, 7, 6, 5].map((revision) => ({ revision, key: bytes(`/a/${revision}`) }));
+  const list = (limit: number) =>
+    run(["history", "--prefix", "--deleted-keys", "/a/", `--limit=${limit}`], {
+      respond({ message }) {
+        const request = decodeDeletedKeysRequest(message);
+        const rest = all.filter(({ revision }) => revision < (request.after?.revision ?? 99));
+        const keys = rest.slice(0, Math.min(request.limit || 2, 2));
+        return encodeDeletedKeysResponse({ keys, count: rest.length });
+      },
+    });
+  assert.match((await list(3)).out, /\/a\/7\n\n5 deleted keys .* latest 3 are listed.\nTo list/);
+  assert.match((await list(0)).out, /\/a\/5\n\n5 deleted keys still in history.\n$/);
 });

@@ -1,18 +1,24 @@
-// `etcdctl history --prefix`: the revisions that changed a prefix, and how to revert them.
+// `etcdctl history --prefix`: the revisions that changed a prefix and how to revert them, or its
+// deleted keys.
 
 import { bytesOf } from "../../../../base/byte-text.ts";
 import { countOf } from "../../../../base/english.ts";
-import { historyEndText, revertCommandText } from "../../../../client/history.ts";
-import { prefixEnd } from "../../../../client/rpc/key-range.ts";
+import { pushAll } from "../../../../base/lists.ts";
+import { deletedKeysText, historyEndText, revertCommandText } from "../../../../client/history.ts";
+import type { Admin } from "../../../../client/rpc/generated/admin.ts";
 import {
   type ChangesRequest,
   type ChangesResponse,
   ChangesResponse_DESCRIPTOR,
+  type DeletedKey,
+  type DeletedKeysResponse,
+  DeletedKeysResponse_DESCRIPTOR,
   type RevisionChanges,
 } from "../../../../wire/generated/messages/quorate.ts";
 import { Exit, ExitCode } from "../../../common/exit.ts";
 import { messageView, tableView } from "../../../common/printers.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
+import { prefixRange } from "./bulk-keys.ts";
 import { isOnlyEtcd, queryWithFailover } from "./endpoints.ts";
 import { chooseEtcdMember, isSnapshotSafe, SNAPSHOT_RISK } from "./etcd-member.ts";
 import type { EtcdSnapshot } from "./etcd-snapshot.ts";
@@ -49,24 +55,73 @@ async function downloadSnapshot(session: CtlSession): Promise<EtcdSnapshot> {
   return (await import("./etcd-snapshot.ts")).EtcdSnapshot.download(session, member);
 }
 
+/** Returns a function that asks the cluster, or else a snapshot, which it downloads only once. */
+function historyQuery(session: CtlSession, snapshot: EtcdSnapshot | undefined) {
+  return async <Response>(
+    ofCluster: (admin: Admin) => Promise<Response>,
+    ofSnapshot: (snapshot: EtcdSnapshot) => Response,
+  ): Promise<Response> => {
+    if (snapshot !== undefined) return ofSnapshot(snapshot);
+    try {
+      return await queryWithFailover(session, ofCluster);
+    } catch (error) {
+      if (!isOnlyEtcd(error)) throw error;
+      snapshot = await downloadSnapshot(session);
+      return ofSnapshot(snapshot);
+    }
+  };
+}
+
+export async function showDeletedKeys(
+  session: CtlSession,
+  prefix: string,
+  { limit, snapshot }: Options,
+): Promise<void> {
+  const query = historyQuery(session, snapshot);
+  const listAfter = (keys: readonly DeletedKey[]): Promise<DeletedKeysResponse> => {
+    // The member caps the limit, but it must fit into the field.
+    const left = limit && Math.min(limit - keys.length, 2 ** 31 - 1);
+    const request = { ...prefixRange(bytesOf(prefix)), limit: left, after: keys.at(-1) };
+    return query(
+      (admin) => admin.deletedKeys(request, session.callOptions),
+      (file) => file.deletedKeys(request),
+    );
+  };
+  const keys: DeletedKey[] = [];
+  let page: DeletedKeysResponse;
+  do {
+    page = await listAfter(keys);
+    pushAll(keys, page.keys);
+  } while (page.keys.length < page.count && keys.length !== limit);
+  const unlistedCount = page.count - page.keys.length;
+  const response = { ...page, keys, count: keys.length + unlistedCount };
+  const rows = keys.map(({ revision, time, key }) => [
+    String(revision),
+    approximateTimeText(time),
+    keyText(key),
+  ]);
+  session.show({
+    ...messageView(response, DeletedKeysResponse_DESCRIPTOR),
+    ...tableView((table) => [
+      rows.length > 0 ? `${table(["revision", "time", "key"], rows)}\n` : "",
+      `${deletedKeysText(response)}\n`,
+      unlistedCount > 0 ? "To list all of them, use --limit=0.\n" : "",
+    ]),
+  });
+}
+
 export async function showPrefixHistory(
   session: CtlSession,
   prefix: string,
   { upTo, limit, deletesOnly, snapshot }: Options,
 ): Promise<void> {
-  const range = { key: bytesOf(prefix || "\0"), rangeEnd: prefixEnd(bytesOf(prefix)) };
-  const list = async (request: Partial<ChangesRequest>): Promise<ChangesResponse> => {
-    if (snapshot !== undefined) return snapshot.changes({ ...range, ...request });
-    try {
-      return await queryWithFailover(session, (admin) =>
-        admin.changes({ ...range, ...request }, session.callOptions),
-      );
-    } catch (error) {
-      if (!isOnlyEtcd(error)) throw error;
-      snapshot = await downloadSnapshot(session);
-      return snapshot.changes({ ...range, ...request });
-    }
-  };
+  const range = prefixRange(bytesOf(prefix));
+  const query = historyQuery(session, snapshot);
+  const list = (request: Partial<ChangesRequest>): Promise<ChangesResponse> =>
+    query(
+      (admin) => admin.changes({ ...range, ...request }, session.callOptions),
+      (file) => file.changes({ ...range, ...request }),
+    );
   const response = await list({ revision: upTo, limit, deletesOnly });
   const hints = await revertHints(prefix, response, (revision) =>
     list({ revision, deletesOnly: true }),
@@ -108,13 +163,11 @@ async function revertHints(
 ): Promise<string[]> {
   const hint = (action: string, first: RevisionChanges): string =>
     `To ${action}:\n  ${revertCommandText(prefix, first)}`;
+  const undoAll = (first: RevisionChanges): string =>
+    hint(`undo the changes made at revision ${first.revision} and later`, first);
   const deletions = listed.changes.filter(({ deletes }) => deletes > 0);
   if (deletions.length === 0) {
-    return listed.changes
-      .slice(0, 1)
-      .map((latest) =>
-        hint(`undo the changes made at revision ${latest.revision} and later`, latest),
-      );
+    return listed.changes.slice(0, 1).map(undoAll);
   }
   // The oldest listed burst may have begun before the list does.
   let bursts = burstsOf(deletions);
@@ -143,10 +196,15 @@ async function revertHints(
         first === last
           ? `revision ${first.revision}`
           : `revisions ${first.revision} to ${last.revision}`;
-      const text = hint(
-        `undo ${countOf(sizeOf(burst), "deletion")} at ${revisions}, and any later ones`,
-        first,
-      );
+      // Restoring only the deleted keys would undo half of a transaction, such as a rename.
+      const puts = burst.reduce((sum, change) => sum + change.puts, 0);
+      const text =
+        puts > 0
+          ? undoAll({ ...first, puts })
+          : hint(
+              `undo ${countOf(sizeOf(burst), "deletion")} at ${revisions}, and any later ones`,
+              first,
+            );
       return isCutOff() && burst === bursts.at(-1)
         ? `${text}\nThe deletions may have begun earlier. To check, use --rev=${first.revision - 1}.`
         : text;

@@ -6,8 +6,10 @@ import { countOf } from "../../../../base/english.ts";
 import { latin1 } from "../../../../base/latin1.ts";
 import type { CommandBody } from "../../../../cli/command.ts";
 import { quote } from "../../../../cli/go-text.ts";
+import { isCompacted } from "../../../../client/history.ts";
 import { missedCount } from "../../../../client/key-report.ts";
 import {
+  compactedText,
   isAction,
   type KeyVersion,
   planSections,
@@ -16,7 +18,7 @@ import {
   type RevertOptions,
   type RevertStore,
   resultText,
-  unplannedSkipSections,
+  skipSections,
   writeCount,
 } from "../../../../client/revert.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
@@ -144,7 +146,10 @@ async function planAndApply(
     .then(() => undefined, errorText);
   progress.end();
   const { result } = revert;
-  const skipped = unplannedSkipSections(plan, result);
+  // The plan is still on the screen, with the keys that were expected to be skipped.
+  const skipped = skipSections(result).filter(
+    ({ outcome }) => result[outcome].count > plan[outcome].count,
+  );
   if (skipped.length > 0) print(sectionsText(skipped));
   print(resultText(result));
   if (context.hasWrittenService()) print(NODE_PORT_WARNING);
@@ -154,10 +159,10 @@ async function planAndApply(
   // on the next run.
   const again = `run the command again with --to-revision=${target.revision}`;
   if (failureText !== undefined) {
-    throw new Exit(
-      ExitCode.Error,
-      `the revert is incomplete: ${failureText}. It is safe to ${again}.`,
-    );
+    const advice = isCompacted({ message: failureText })
+      ? compactedText(target.revision)
+      : `It is safe to ${again}.`;
+    throw new Exit(ExitCode.Error, `the revert is incomplete: ${failureText}. ${advice}`);
   }
   if (missed > 0) {
     const problem = `${countOf(missed, "key")} could not be reverted`;

@@ -6,7 +6,11 @@ function listed(sizes: Record<string, number>): string[] {
   const rows = Object.entries(sizes).map(([prefix, size]) => {
     return { prefix, size, depth: prefix.split("/").length - 1 };
   });
-  return breakDown(rows, ({ size }) => size).map(({ prefix }) => prefix);
+  return breakDown(
+    rows,
+    ({ size }) => size,
+    ({ prefix }) => prefix === "/",
+  ).map(({ prefix }) => prefix);
 }
 
 test("a Kubernetes cluster opens on its resources, despite the API server's key at the root", () => {
@@ -26,4 +30,12 @@ test("a prefix that holds nearly everything is listed by its children, beside it
 test("a prefix whose keys are directly under it stays listed", () => {
   assert.deepEqual(listed({ "": 100, "a/": 100, "a/x/": 1 }), ["a/"]);
   assert.deepEqual(listed({ "": 0 }), []);
+});
+
+test("a prefix with many small directories is listed whole, whatever its share", () => {
+  for (const count of [30, 300, 3000]) {
+    const jobs = Object.fromEntries(Array.from({ length: count }, (_, n) => [`/jobs/${n}/`, 1]));
+    const top = { "": count + 20, "/": count + 20, "/config/": 20, "/jobs/": count };
+    assert.deepEqual(listed({ ...top, ...jobs }), ["/config/", "/jobs/"]);
+  }
 });
