@@ -329,6 +329,19 @@ test("the newest backup is replaced if it is truncated, even while the member is
   assert.equal(backups.health().lastError, "");
 });
 
+test("a health report makes the member notice a truncated backup before the next check", () => {
+  const harness = new Harness();
+  const backups = harness.start();
+  harness.runFor(MINUTE_MS + 5000);
+  const { name } = backups.latest!;
+  const file = harness.disk.open(`/backups/${name}`, { mode: "write" });
+  file.truncate(100);
+  file.close();
+  backups.health();
+  harness.runFor(1000);
+  assert.notEqual(backups.latest?.name, name);
+});
+
 test("after the clock was ahead, the wrongly dated backups are deleted first", () => {
   const harness = new Harness();
   harness.clockAheadMs = YEAR_MS;

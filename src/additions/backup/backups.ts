@@ -97,6 +97,8 @@ interface SavedBackup {
 
 /** How often to look whether a backup is needed ahead of schedule, and to retry a failed check. */
 const POLL_MS = 10_000;
+/** Health reports measure the newest backup at most this often. */
+const MEASURE_INTERVAL_MS = 2000;
 /** A check is reported after this number of consecutive errors, because S3 has sporadic ones. */
 const MAX_FAILED_CHECKS = 3;
 /** Exponential backoff after a failure. It never exceeds the backup interval. */
@@ -128,6 +130,7 @@ export class Backups {
   readonly #retries: TaskHandle[] = [];
   #archivePruning: TaskHandle | undefined;
   #databaseGeneration = 0;
+  #measureAtMs = 0;
 
   constructor(deps: BackupsDeps) {
     this.#deps = deps;
@@ -141,7 +144,14 @@ export class Backups {
     return this.#state.latest?.file;
   }
 
+  /** Also measures the newest backup, so that the next report does not count a truncated one. */
   health(): BackupHealth {
+    const { clock, tasks } = this.#deps;
+    if (clock.monotonicMs() >= this.#measureAtMs && !tasks.isCanceled) {
+      // One measurement at a time, because each would block a thread on a hung mount.
+      this.#measureAtMs = Number.POSITIVE_INFINITY;
+      tasks.spawn("backup size check", this.#measureInBackground());
+    }
     return healthOf(this.#facts());
   }
 
@@ -190,11 +200,11 @@ export class Backups {
 
   /** Lists the backups of all members at this destination. Throws like `BackupListing.read`. */
   *list(): Task<BackupListResponseInit> {
-    const { backups, periods } = yield* this.#listing.read();
+    const listing = yield* this.#listing.read();
     // The health report must not count a backup that this response calls corrupted.
-    const listed = backups.find(({ name }) => name === this.latest?.name);
+    const listed = listing.backups.find(({ name }) => name === this.latest?.name);
     if (listed?.state === "corrupted") this.#onCorrupted(listed.name);
-    return { backups, periods, location: this.#pathOf("") };
+    return { ...listing, location: this.#pathOf("") };
   }
 
   *#run(): Task {
@@ -261,17 +271,10 @@ export class Backups {
 
   /** @throws Error if the destination fails */
   *#check(): Task {
-    const { archiver, clock, measureBackups, options } = this.#deps;
+    const { archiver, clock } = this.#deps;
     yield* this.#inspectInTurn(/* renewsClaim */ false);
     const { latest } = this;
-    if (latest === undefined) return;
-    // An S3 object cannot be truncated, and measuring it would cost another listing.
-    if (!isS3Location(options.directory)) {
-      const [sizeBytes = -1] = yield* waitFor<number[]>((done) =>
-        measureBackups([latest.name], done),
-      );
-      if (stateOf(latest, sizeBytes) === "corrupted") return this.#onCorrupted(latest.name);
-    }
+    if (latest === undefined || (yield* this.#withdrawIfTruncated())) return;
     const point = recoveryPointOf(this.#facts());
     // The segments that precede a newer full backup may be pruned during the search.
     const isCurrent = (): boolean => this.latest === latest;
@@ -281,6 +284,26 @@ export class Backups {
       this.#requireBackup(loss);
     }
     this.#state.seenMs = clock.monotonicMs();
+  }
+
+  *#measureInBackground(): Task {
+    // The periodic check reports a destination that fails.
+    yield* attempt(this.#withdrawIfTruncated());
+    this.#measureAtMs = this.#deps.clock.monotonicMs() + MEASURE_INTERVAL_MS;
+  }
+
+  /** @throws Error if the destination fails */
+  *#withdrawIfTruncated(): Task<boolean> {
+    const { measureBackups, options } = this.#deps;
+    const { latest } = this;
+    // An S3 object cannot be truncated, and measuring it would cost another listing.
+    if (latest === undefined || isS3Location(options.directory)) return false;
+    const [sizeBytes = -1] = yield* waitFor<number[]>((done) =>
+      measureBackups([latest.name], done),
+    );
+    if (stateOf(latest, sizeBytes) !== "corrupted") return false;
+    this.#onCorrupted(latest.name);
+    return true;
   }
 
   /**

@@ -16,6 +16,7 @@ import {
   openPage,
   type Page,
   pollUntil,
+  put,
   type Scenario,
   screenshot,
   see,
@@ -48,7 +49,7 @@ async function shareBucket(browser: Browser): Promise<void> {
     member.env = { ...BARE_ENVIRONMENT, ...bucket.env, AWS_EC2_METADATA_DISABLED: "true" };
     member.start([`--backup-dir=${bucket.location}`, "--backup-continuous"]);
   };
-  const run = async (page: Page): Promise<void> => {
+  const run = async (page: Page, [m1]: readonly ClusterMember[]): Promise<void> => {
     const cells = (table: string) =>
       page.locator(`table[aria-label="${table} of m1, m2, m3"] td:first-child`).allTextContents();
     await until(() => fullBackups().length === 3, atIntervals);
@@ -69,11 +70,15 @@ async function shareBucket(browser: Browser): Promise<void> {
     for (const name of text.match(/\S+\.db\S*/g)!) assert.equal(text.split(name).length, 2, name);
     await screenshot(page, "shared-bucket-corrupted");
 
-    const intactSince = new Date().toTimeString().slice(0, 8);
+    // The new backups cannot restore the time before this write.
+    const clock = (): string => new Date().toTimeString().slice(0, 8);
+    const corruptedAt = clock();
+    await until(() => clock() !== corruptedAt, atIntervals);
+    await put(m1!.client, "k");
     objects.set = set;
     await pollUntil(page, /Restorable from/);
     const periods = await cells("Restorable times");
-    assert.ok(periods.length > 0 && periods.every((from) => from >= intactSince), `${periods}`);
+    assert.ok(periods.length > 0 && periods.every((from) => from > corruptedAt), `${periods}`);
 
     const intact = fullBackups().find((key) => objects.get(key)!.length > 100)!;
     set(intact.replace(/\/\w+-/, "/abc123-").replace(/-t\w+/, "-tdef"), objects.get(intact)!);

@@ -50,6 +50,11 @@ async function stopMembers(browser: Browser): Promise<void> {
     // The listing has made m1 withdraw that backup, so wait until m2 knows of its replacement.
     await until(() => listBackups(backupDir).length === 2, atIntervals);
     await pollUntil(page, /^HEALTHY.*Revision \d+ on m1\n/s);
+    // The overview needs no listing to stop counting a backup.
+    const [, second] = listBackups(backupDir).sort((a, b) => a.unixMs - b.unixMs);
+    await put(m2.client, "k");
+    truncateSync(join(backupDir, second!.name), 100);
+    await pollUntil(page, /^HEALTHY.*Revision 2 on m1\n/s);
     await m1.stop("SIGTERM");
     await pollUntil(page, /Last backup\s+\d+s ago\s+Revision \d+ on m1, which is unreachable/);
     await screenshot(page, "backup-member-down");
