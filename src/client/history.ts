@@ -35,7 +35,7 @@ export type HistoryEvent<Version> =
   | { readonly kind: "delete"; readonly revision: number };
 
 /** Why a page of history ends. */
-export type HistoryEnd =
+type HistoryEnd =
   /** The page is full. The next one begins at `upTo`, and is not empty. */
   | { readonly kind: "limit"; readonly upTo: number }
   /** The page has every change after `HistoryBounds.after`. */

@@ -8,7 +8,7 @@ interface ConsoleCall {
 }
 
 /** `endpoint` is `HOST:PORT`, and may be followed by a proxy's path prefix. */
-export function postAsConsole(
+function postAsConsole(
   endpoint: string,
   method: string,
   { body = {}, token }: ConsoleCall = {},
