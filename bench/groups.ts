@@ -21,6 +21,7 @@ import { measureIdle } from "./measure/idle.ts";
 import { measureKubernetes } from "./measure/kubernetes.ts";
 import { measureKubernetesMix } from "./measure/kubernetes-mix.ts";
 import { measureObjects } from "./measure/kubernetes-objects.ts";
+import { measureLargeDatabase } from "./measure/large-database.ts";
 import { measureLeases } from "./measure/leases.ts";
 import {
   measureDefragmentation,
@@ -85,6 +86,7 @@ export const GROUPS: readonly Group[] = [
   { name: "failover", measure: measureFailover, usualSeconds: 30 },
   { name: "catch-up", measure: measureCatchUp, rounds: 1, usualSeconds: 80 },
   { name: "defragmentation", measure: measureDefragmentation, rounds: 3, usualSeconds: 60 },
+  { name: "large-database", measure: measureLargeDatabase, rounds: 1, usualSeconds: 700 },
   { name: "contention", measure: measureContention, rounds: 3, usualSeconds: 130 },
   { name: "floods", measure: measureFloods, usualSeconds: 60 },
   { name: "expensive-requests", measure: measureExpensiveRequests, usualSeconds: 70 },

@@ -2,7 +2,15 @@
 // from /proc.
 
 import { execFileSync } from "node:child_process";
-import { existsSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
+import {
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readdirSync,
+  readFileSync,
+  rmSync,
+  statfsSync,
+} from "node:fs";
 import { createConnection } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -183,6 +191,12 @@ export function makeCertificate(directory: string): Certificate {
     );
   }
   return { certFile, keyFile };
+}
+
+/** Returns the free space in the temporary directory, which holds the members' data. */
+export function freeBytes(): number {
+  const { bavail, bsize } = statfsSync(tmpdir());
+  return bavail * bsize;
 }
 
 /** Evicts the directory's files from the page cache, as a reboot would. */

@@ -8,7 +8,7 @@ import { type BenchCluster, sumMetric } from "./cluster-servers.ts";
 import { capture } from "./loads.ts";
 import { type Certificate, cpuSeconds, dropPageCache, untilIdle } from "./servers.ts";
 
-const OBJECT_BYTES = 10_000;
+export const OBJECT_BYTES = 10_000;
 const API_SERVERS = 3;
 const WRITERS = 50;
 /** Puts per transaction when loading. The largest objects then stay below the request limit. */

@@ -5,13 +5,19 @@
 // A full run takes hours. Therefore scenarios share a loaded cluster where that is fair, each
 // verdict is printed immediately, and an error ends only the scenario in which it occurs.
 
-import { mkdtempSync, statfsSync, writeFileSync } from "node:fs";
+import { mkdtempSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { Cgroup } from "../../test/support/cgroups.ts";
 import { type Bench, formatValue, type Row, round, rowsFor } from "../analysis/rows.ts";
 import { BenchCluster } from "../harness/cluster-servers.ts";
-import { type Certificate, KINDS, type ServerKind, untilIdle } from "../harness/servers.ts";
+import {
+  type Certificate,
+  freeBytes,
+  KINDS,
+  type ServerKind,
+  untilIdle,
+} from "../harness/servers.ts";
 import { LoadedCluster } from "../harness/sustained-cluster.ts";
 import {
   type Outcome,
@@ -127,11 +133,6 @@ function parseSelections(args: readonly string[]): Selection[] {
       settings: { scale, periodSeconds, lists },
     };
   });
-}
-
-function freeBytes(): number {
-  const { bavail, bsize } = statfsSync(tmpdir());
-  return bavail * bsize;
 }
 
 /** Returns the reason why a scenario cannot run on this host, if there is one. */
