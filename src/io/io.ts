@@ -288,8 +288,8 @@ export interface SnapshotSource {
 /** Receives a database. Exactly one of `end` and `abort` is called at the end. */
 export interface SnapshotSink {
   /**
-   * Writes the next chunk. The caller waits for `done` before the next write. An error fails the
-   * transfer.
+   * Writes the next chunk. The caller waits for `done` before the next write, and then reuses
+   * `bytes`. An error fails the transfer.
    */
   write(bytes: Uint8Array, done: Done): void;
   /** Completes the transfer. Calls `done` once the database is durable and handed to raft. */

@@ -32,6 +32,7 @@ import type { ChangesHook } from "./mvcc/changes.ts";
 import { Compaction, type UnfinishedCompaction } from "./mvcc/compaction.ts";
 import { HashStorage } from "./mvcc/hash.ts";
 import { IndexCheckpointWriter } from "./mvcc/index-checkpoint.ts";
+import type { IndexRows } from "./mvcc/index-rows.ts";
 import { KeyIndex } from "./mvcc/key-index.ts";
 import { Mvcc } from "./mvcc/mvcc.ts";
 import type { RecordStore } from "./mvcc/record-store.ts";
@@ -389,6 +390,11 @@ export class KeySpaceLoader {
 
   get canCheckpoint(): boolean {
     return this.#restore.canCheckpoint;
+  }
+
+  /** See `Restore.addRows`. */
+  addRows(rows: IndexRows, recordsPerStep: number): Steps {
+    return this.#restore.addRows(rows, recordsPerStep);
   }
 
   *load(recordsPerStep?: number): Steps {

@@ -466,11 +466,11 @@ export class Backend {
 
   /**
    * Commits, then pins the resulting state (protects its pages from reuse) and verifies it, so that
-   * a snapshot never spreads corruption. The caller must close the result. If the backend is frozen
-   * before the commit, the task waits until it is canceled.
+   * a snapshot never spreads corruption, unless its recipient does that. The caller must close the
+   * result. If the backend is frozen before the commit, the task waits until it is canceled.
    * @throws CorruptionError or an I/O error
    */
-  *openSnapshot(): Task<BackendSnapshot> {
+  *openSnapshot(options?: { readonly isVerifiedByRecipient: boolean }): Task<BackendSnapshot> {
     const { clock } = this.#options;
     yield* waitFor((resume) => this.commit(resume));
     let snapshot: BackendSnapshot;
@@ -479,6 +479,7 @@ export class Backend {
     } catch (error) {
       throw this.reportCorruption(error);
     }
+    if (options?.isVerifiedByRecipient) return snapshot;
     let isVerified = false;
     try {
       yield* this.verify();

@@ -24,7 +24,7 @@ import {
   storedChecksums,
 } from "./checksum.ts";
 import { type RecordList, RecordListBuilder } from "./record-list.ts";
-import { Bucket, hasRevisionShape, readRevision } from "./schema.ts";
+import { Bucket, hasRevisionShape, readRevision, TOMBSTONE_KEY_BYTES } from "./schema.ts";
 
 /** A scratch object that `viewKeyValue` decodes into. */
 const keyValue = new KeyValueView();
@@ -37,15 +37,18 @@ const DECODERS = new Map<string, (bytes: Uint8Array, start: number, end: number)
 ]);
 
 /**
- * Receives each record of the `key` bucket. The bytes are valid only during the call, and are
- * known to be correct only once the verification has succeeded. A ProtoError means corruption.
+ * Receives each record of the `key` bucket, with its `recordChecksum`. The bytes are valid only
+ * during the call, and are known to be correct only once the verification has succeeded. A
+ * ProtoError means corruption.
  */
-type RecordObserver = (
+export type RecordObserver = (
   main: number,
   sub: number,
   bytes: Uint8Array,
   start: number,
   end: number,
+  tombstone: boolean,
+  checksum: number,
 ) => void;
 
 /**
@@ -73,12 +76,16 @@ export function* verifySteps(
       }
       // Without checksums, the best we can do is to make sure that the entry can be loaded.
       if (stored === undefined) decode(bucket, bytes, keyStart + keySize, valueSize);
+      const previousSum = sums.records;
       addEntry(sums, /* sign */ 1, bucket, bytes, keyStart, keySize, valueSize);
       visitAlso?.(bucket, bytes, keyStart, keySize, valueSize);
       if (observe === undefined || bucket !== Bucket.key) return;
       const { main, sub } = readRevision(bytes, keyStart);
+      const start = keyStart + keySize;
+      const checksum = (sums.records - previousSum) | 0;
       try {
-        observe(main, sub, bytes, keyStart + keySize, keyStart + keySize + valueSize);
+        const tombstone = keySize === TOMBSTONE_KEY_BYTES;
+        observe(main, sub, bytes, start, start + valueSize, tombstone, checksum);
       } catch (error) {
         if (!(error instanceof ProtoError)) throw error;
         throw new CorruptionError(`malformed record at revision ${main}.${sub}`);
@@ -125,9 +132,11 @@ export const listRecordsJob: BulkJob<{ readonly meta: Meta }, Verified, RecordLi
   name: "backup verification",
   run(source, { meta }) {
     const list = new RecordListBuilder();
-    return verifyAndList(source, meta, list, (main, sub, bytes, start, end) => {
+    return verifyAndList(source, meta, list, (main, sub, bytes, start, end, tombstone, stored) => {
       viewKeyValue(bytes, start, end, keyValue);
-      const checksum = recordChecksum(main, sub, /* tombstone */ false, bytes, start, end);
+      const checksum = tombstone
+        ? recordChecksum(main, sub, /* tombstone */ false, bytes, start, end)
+        : stored;
       list.add(main, sub, bytes.subarray(keyValue.keyStart, keyValue.keyEnd), checksum);
     });
   },
@@ -176,12 +185,12 @@ function* verifyState(
 }
 
 /** Sends the records that `observe` adds to `list` to the main thread. */
-function* verifyAndList(
+export function* verifyAndList<List extends object>(
   source: PageSource,
   meta: Meta,
-  list: RecordListBuilder,
+  list: { readonly isEmpty: boolean; readonly isFull: boolean; take(): List },
   observe: RecordObserver,
-): BulkSteps<Verified, RecordList> {
+): BulkSteps<Verified, List> {
   const steps = verifyState(source, meta, observe);
   let step = steps.next();
   for (; step.done !== true; step = steps.next()) {

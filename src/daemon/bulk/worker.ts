@@ -6,6 +6,7 @@ import { useHardwareCrcs } from "../../io/hardware-crc.ts";
 import { platformFunction } from "../../io/libc.ts";
 import { lowerThreadPriority, serveRequests } from "../../io/worker-thread.ts";
 import { keyValueHashJob } from "../../state/mvcc/hash.ts";
+import { indexRowsJob } from "../../state/mvcc/index-rows.ts";
 import { compressJob, estimateCompressionJob } from "../../storage/backup/compression.ts";
 import type { PageSource } from "../../storage/bolt/page.ts";
 import { type Batch, type BatchRequest, type BulkJob, BulkRun } from "../../storage/bulk.ts";
@@ -28,6 +29,7 @@ const JOBS: readonly BulkJob<unknown, unknown, object, unknown>[] = [
   copyRecordsJob,
   databaseHashJob,
   estimateCompressionJob,
+  indexRowsJob,
   keyValueHashJob,
   listRangeJob,
   listRecordsJob,

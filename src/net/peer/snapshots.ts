@@ -31,10 +31,10 @@ const SEND_CHUNK_BYTES = 1 << 20;
 const PROGRESS_LOG_MS = 5000;
 
 /**
- * The slowest rate at which the peer is expected to verify the database. The timeout for its
- * response is extended accordingly.
+ * The slowest rate at which the peer is expected to verify and index the database. The timeout for
+ * its response is extended accordingly.
  */
-const MIN_VERIFIED_BYTES_PER_MS = 10_000;
+const MIN_VERIFIED_BYTES_PER_MS = 3000;
 
 const PATH = "/raft/snapshot";
 
@@ -212,18 +212,18 @@ export class SnapshotUpload {
 
 // Receives a snapshot from the leader. The body of POST /raft/snapshot is the length-prefixed
 // MsgSnap (the envelope) followed by the database file. The file is streamed to a `SnapshotSink`,
-// which writes it to disk. Reading pauses while the sink is busy. Raft receives the message once
-// the file is durable.
+// which writes it to disk. Raft receives the message once the file is durable.
 //
 // Input is coalesced into larger chunks, because most of a write's cost is the fixed handoff to the
-// thread pool. Each chunk has its own buffer, because the next one fills while it is being written.
+// thread pool. Two buffers alternate: one fills while the other is being written, and reading pauses
+// when both are full. A new buffer for each chunk would keep the garbage collector busy.
 
 /**
  * etcd's snapshotLimitByte. It applies only to the MsgSnap, which includes the member list.
  * @atLeast 16_384 An ordinary member list must fit.
  */
 const MAX_ENVELOPE_BYTES = 64 * 1024 * 1024;
-/** Size of the chunks written to the sink. */
+/** A chunk is written to the sink once it has this size. */
 const WRITE_CHUNK_BYTES = 512 * 1024;
 
 const NO_BYTES = Buffer.alloc(0);
@@ -241,7 +241,8 @@ export class SnapshotDownload {
   #receivedBytes = 0;
   #databaseBytes = 0;
   #timer: Timer | null = null;
-  #writeBuffer: Buffer = NO_BYTES;
+  #fillingBuffer: Buffer = NO_BYTES;
+  #writingBuffer: Buffer = NO_BYTES;
   #bufferedBytes = 0;
   /** True while a sink operation is in flight. */
   #isSinkBusy = false;
@@ -341,30 +342,37 @@ export class SnapshotDownload {
   }
 
   #append(chunk: Uint8Array): void {
-    if (this.#bufferedBytes + chunk.length > this.#writeBuffer.length) {
-      this.#flush();
-      this.#writeBuffer = Buffer.allocUnsafeSlow(Math.max(WRITE_CHUNK_BYTES, chunk.length));
+    const neededBytes = this.#bufferedBytes + chunk.length;
+    if (neededBytes > this.#fillingBuffer.length) {
+      const grown = Buffer.allocUnsafeSlow(neededBytes + WRITE_CHUNK_BYTES);
+      this.#fillingBuffer.copy(grown, 0, 0, this.#bufferedBytes);
+      this.#fillingBuffer = grown;
     }
-    this.#writeBuffer.set(chunk, this.#bufferedBytes);
-    this.#bufferedBytes += chunk.length;
+    this.#fillingBuffer.set(chunk, this.#bufferedBytes);
+    this.#bufferedBytes = neededBytes;
     this.#databaseBytes += chunk.length;
-    this.#logProgress();
+    if (neededBytes < WRITE_CHUNK_BYTES) return;
+    if (this.#isSinkBusy) this.#exchange.pause();
+    else this.#flush();
   }
 
   /** Writes the gathered bytes, if any. */
   #flush(): void {
     if (this.#bufferedBytes === 0) return;
-    const buffer = this.#writeBuffer.subarray(0, this.#bufferedBytes);
-    this.#writeBuffer = NO_BYTES;
+    const chunk = this.#fillingBuffer.subarray(0, this.#bufferedBytes);
+    [this.#fillingBuffer, this.#writingBuffer] = [this.#writingBuffer, this.#fillingBuffer];
     this.#bufferedBytes = 0;
     this.#isSinkBusy = true;
-    this.#exchange.pause();
-    this.#sink!.write(buffer, (error) => {
+    this.#logProgress();
+    this.#sink!.write(chunk, (error) => {
       this.#isSinkBusy = false;
       if (this.#isDone) return;
       if (error !== null) this.#abort(error);
       else if (this.#hasWholeBody) this.#onEnd();
-      else this.#exchange.resume();
+      else if (this.#bufferedBytes >= WRITE_CHUNK_BYTES) {
+        this.#flush();
+        this.#exchange.resume();
+      }
     });
   }
 

@@ -309,13 +309,14 @@ export class ConsistencyCheck {
 
   /**
    * Checks that this member may send its database to member `to`. It compares first, because a
-   * member can be elected and asked for a snapshot before its first periodic comparison.
+   * member can be elected and asked for a snapshot before its first periodic comparison. Returns
+   * "quorate" if the recipient took part in that comparison, which etcd cannot.
    *
    * @throws Error if this member may have diverged, or cannot record the copy
    */
-  *checkSnapshotSource(to: bigint): Task {
+  *checkSnapshotSource(to: bigint): Task<"quorate" | "unknown"> {
     const { clock, state, memberId, provenance, intervalMs } = this.#deps;
-    if (intervalMs === 0) return;
+    if (intervalMs === 0) return "unknown";
     const round = yield* this.#compareChecksums(ON_DEMAND);
     const recipient = round.peers.find(({ member }) => member.id === to);
     // The recipient is too far behind to be compared, but it may have seen a mismatch earlier. The
@@ -332,9 +333,9 @@ export class ConsistencyCheck {
       throw new Error("this member's data may have diverged");
     }
     // A member that runs Quorate records the copy itself when it installs the snapshot.
-    if (recipient?.samples === undefined && !provenance.copies.includes(to)) {
-      provenance.recordCopy(to, state.appliedIndex);
-    }
+    if (recipient?.samples !== undefined) return "quorate";
+    if (!provenance.copies.includes(to)) provenance.recordCopy(to, state.appliedIndex);
+    return "unknown";
   }
 
   /** Reports that member `to` gets no snapshot because this member may have diverged. */

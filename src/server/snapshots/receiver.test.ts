@@ -33,6 +33,11 @@ function transfer(availableBytes = Infinity) {
     tasks,
     raft: { commit: 0, step: () => assert.fail("raft got the snapshot") },
     metrics: new ServerMetrics(),
+    incomingIndex: {
+      verifyAndIndex: () => assert.fail("the database was verified"),
+      onSaved: () => assert.fail("the database was saved"),
+      onTransferEnded: () => {},
+    },
     diskHang: { isHung: false },
     wake: () => {},
     onRepairSnapshot: () => assert.fail("the repair got the snapshot"),

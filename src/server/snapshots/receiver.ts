@@ -5,7 +5,7 @@
 //   write … write ─► tmp-<index>.snap.db ─► sync ─► verify ─► <index>.snap.db ─► raft
 //
 // The file is synced every few megabytes, because syncing a gigabyte in one go would stall all
-// other disk writes.
+// other disk writes. The verification also begins the new key index (incoming-index.ts).
 
 import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
@@ -33,6 +33,7 @@ import { openWithoutFreelist, readStoreSummary, type Store } from "../../storage
 import { verifyJob } from "../../storage/verify.ts";
 import type { Message, SnapshotMetadata } from "../../wire/generated/messages/raft.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
+import type { IncomingIndex, PartialIndex } from "./incoming-index.ts";
 import { isForRepair } from "./sender.ts";
 
 /**
@@ -50,6 +51,7 @@ interface SnapshotReceiverDeps {
   readonly log: Logger;
   readonly metrics: ServerMetrics;
   readonly raft: Pick<Raft, "commit" | "step">;
+  readonly incomingIndex: Pick<IncomingIndex, "verifyAndIndex" | "onSaved" | "onTransferEnded">;
   readonly diskHang: { readonly isHung: boolean };
   /** Notifies the Ready loop that Raft has work. */
   readonly wake: () => void;
@@ -184,7 +186,7 @@ class IncomingSnapshot {
   }
 
   *run(): Task {
-    const { disk, log, raft, wake, onRepairSnapshot } = this.#deps;
+    const { disk, log, raft, wake, onRepairSnapshot, incomingIndex } = this.#deps;
     let result: Error | null = new Error(STOPPING);
     try {
       const error = yield* attempt(this.#save());
@@ -197,6 +199,7 @@ class IncomingSnapshot {
         log.warn("failed to save incoming database snapshot", { error });
       else log.warn("failed to receive a database snapshot", { path: this.#path, error });
     } finally {
+      incomingIndex.onTransferEnded();
       removeQuietly(disk, this.#path);
       this.sink.close(result);
     }
@@ -204,15 +207,16 @@ class IncomingSnapshot {
 
   /** Stores the verified database under its final name, unless the snapshot is obsolete. */
   *#save(): Task {
-    const { disk, dataDir, log } = this.#deps;
+    const { disk, dataDir, log, incomingIndex } = this.#deps;
     yield* this.#receiveDatabase();
     if (this.#isObsolete) return;
     const store = openWithoutFreelist({ disk, path: this.#path });
     // Wait for the lock to be released, because the next user of the file fails if it is locked.
-    yield* withCleanup(this.#verify(store), store.close());
+    const partialIndex = yield* withCleanup(this.#verify(store), store.close());
     if (this.#isObsolete) return;
     const path = dataDir.receivedDatabasePath(this.#metadata.index);
     disk.rename(this.#path, path);
+    incomingIndex.onSaved(this.#metadata.index, partialIndex);
     yield* finish((done) => disk.syncDirectory(dataDir.snapDirectory, done));
     log.info("saved database snapshot to disk", { path, bytes: this.#sizeBytes });
   }
@@ -266,10 +270,13 @@ class IncomingSnapshot {
   }
 
   /** Verifies the whole database, because there is no rollback once Raft has the snapshot. */
-  *#verify(store: Store): Task {
-    const { jobs } = this.#deps.clock;
+  *#verify(store: Store): Task<PartialIndex | undefined> {
+    const { clock, incomingIndex } = this.#deps;
+    let partialIndex: PartialIndex | undefined;
     try {
-      yield* store.runBulk(jobs.internal, verifyJob, {});
+      // A repair restarts the member, which then builds its index.
+      if (isForRepair(this.#message)) yield* store.runBulk(clock.jobs.internal, verifyJob, {});
+      else partialIndex = yield* incomingIndex.verifyAndIndex(store);
     } catch (cause) {
       // The file is a peer's input, so not even a failed assertion may stop the process.
       throw new Error((cause as Error).message, { cause });
@@ -278,6 +285,7 @@ class IncomingSnapshot {
     const { appliedIndex } = readStoreSummary(store);
     if (appliedIndex < index)
       throw new Error(`the database of snapshot ${index} ends with entry ${appliedIndex}`);
+    return partialIndex;
   }
 }
 

@@ -9,6 +9,10 @@
 //
 // A member that may have diverged sends no snapshot, because the recipient would inherit its data.
 //
+// A database is verified before it is installed. Quorate does that when it receives one, but etcd
+// does not, so the sender verifies it first unless it knows that the recipient runs Quorate. It also
+// does so after a failed transfer, because it must find out if its own file was the cause.
+//
 //   MsgSnap ─► check the source ─► openSnapshot ─► network.sendSnapshot ─► raft.reportSnapshot
 
 import { assert } from "../../base/assert.ts";
@@ -39,8 +43,11 @@ const MAX_PIN_ATTEMPTS = 10;
 /** Decides whether this member's data may be copied. See `ConsistencyCheck`. */
 export interface SourceCheck {
   readonly mayHaveDiverged: boolean;
-  /** @throws Error if the snapshot must not be sent */
-  checkSnapshotSource(to: bigint): Task;
+  /**
+   * Returns "quorate" if the recipient has just responded in a way that only Quorate does.
+   * @throws Error if the snapshot must not be sent
+   */
+  checkSnapshotSource(to: bigint): Task<"quorate" | "unknown">;
 }
 
 interface SnapshotSenderDeps {
@@ -68,6 +75,8 @@ export class SnapshotSender {
   readonly #inFlight = new Set<Message>();
   /** The index of the last configuration change. */
   #lastConfChangeIndex = 0;
+  /** True if a transfer has failed since the database was last verified for one. */
+  #hasUnexplainedFailure = false;
   /** Notified when a transfer in `#outgoing` is superseded, or this member may have diverged. */
   readonly #interruption = new Condition();
 
@@ -122,14 +131,16 @@ export class SnapshotSender {
 
   *#send(message: Message): Task<TransferResult> {
     const { backend, log, sourceCheck } = this.#deps;
-    const rejection = yield* attempt(sourceCheck.checkSnapshotSource(message.to));
-    if (rejection instanceof Error) return "failed";
+    const recipient = yield* attempt(sourceCheck.checkSnapshotSource(message.to));
+    if (recipient instanceof Error) return "failed";
+    const isVerifiedByRecipient = recipient === "quorate" && !this.#hasUnexplainedFailure;
     for (let count = 0; count < MAX_PIN_ATTEMPTS; count++) {
-      const database = yield* attempt(backend.openSnapshot());
+      const database = yield* attempt(backend.openSnapshot({ isVerifiedByRecipient }));
       if (database instanceof Error) {
         log.warn("failed to verify the database for a snapshot", { error: database });
         return "failed";
       }
+      if (!isVerifiedByRecipient) this.#hasUnexplainedFailure = false;
       try {
         // If a configuration change came after this commit, the configuration as of the commit is
         // no longer known. Retry with a newer commit.
@@ -197,7 +208,9 @@ export class SnapshotSender {
         this.#interruption.until(() => isSuperseded() || sourceCheck.mayHaveDiverged),
       ]);
       if (isSuperseded()) return "superseded";
-      return isOk === true ? "sent" : "failed";
+      if (isOk === true) return "sent";
+      this.#hasUnexplainedFailure = true;
+      return "failed";
     } finally {
       hasEnded = true;
       if (!isSuperseded()) this.#outgoing.delete(to);

@@ -5,6 +5,7 @@ import type { WatchableStore } from "../../state/watch/watchable-store.ts";
 import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
 import type { SnapshotMetadata } from "../../wire/generated/messages/raft.ts";
 import type { MemberCore } from "../core.ts";
+import { IncomingIndex } from "./incoming-index.ts";
 import { IndexCheckpointer } from "./index-checkpointer.ts";
 import { SnapshotInstaller } from "./install.ts";
 import { LogSnapshots } from "./log-snapshots.ts";
@@ -55,8 +56,10 @@ export function createSnapshots(core: MemberCore, deps: SnapshotSubsystemDeps): 
   });
   const log = new LogSnapshots({ ...core, catchUp, snapshotIndex, diskHang, beforeTruncation });
   const sender = new SnapshotSender({ ...core, sourceCheck, catchUp });
+  const incomingIndex = new IncomingIndex(core);
   const installer = new SnapshotInstaller({
     ...core,
+    incomingIndex,
     watch: deps.watch,
     snapshots: log,
     // Keep the replaced database only if the disk still has space for another snapshot, and memory
@@ -64,7 +67,7 @@ export function createSnapshots(core: MemberCore, deps: SnapshotSubsystemDeps): 
     canRetain: (sizeBytes) => sizeBytes < spareDiskBytes() && !memory.isHigh,
     onReplaced: deps.onInstalled,
   });
-  const receiver = new SnapshotReceiver({ ...core, diskHang, onRepairSnapshot });
+  const receiver = new SnapshotReceiver({ ...core, incomingIndex, diskHang, onRepairSnapshot });
   return {
     log,
     checkpointer,

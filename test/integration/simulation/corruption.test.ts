@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { HealthChecks } from "../../../src/api/http/health-checks.ts";
 import { CorruptionError } from "../../../src/base/corruption-error.ts";
-import { silentLogger } from "../../../src/base/log.ts";
+import { type Logger, silentLogger } from "../../../src/base/log.ts";
 import type { Done } from "../../../src/io/io.ts";
 import { type Task, waitFor } from "../../../src/io/task.ts";
 import { QUOTA_KEY_PREFIX } from "../../../src/server/admission/quota-keys.ts";
@@ -20,6 +20,7 @@ import type { HttpRequest } from "../../../src/wire/rpc.ts";
 import { hashOf } from "../../model/hash-of.ts";
 import { DATABASE, flipBitIn, readFile, zeroPagesWith } from "../../simulation/corruption.ts";
 import { backupOf, restoreMember, runForceNewCluster } from "../../simulation/restoring.ts";
+import { restartAsEtcd } from "../../simulation/roles.ts";
 import type { SimDisk } from "../../simulation/sim-disk.ts";
 import { TestCluster } from "../../simulation/test-cluster.ts";
 import type { LimitValues } from "../../support/limits.ts";
@@ -134,40 +135,28 @@ test("a read of a corrupted value fails instead of returning it", () => {
   assertRepaired(cluster, node);
 });
 
-test("a corrupted leader sends no snapshot, even before a scrub has found the corruption", () => {
-  const cluster = filledCluster(3);
-  const lagging = followerOf(cluster);
-  const node = cluster.numberOf(cluster.leader!);
-  cluster.stop(lagging);
-  cluster.putMany(cluster.leader!, 300, "more");
-  assert.ok(cluster.awaitResponses());
-  flipBitIn(diskOf(cluster, node), VALUE_TO_CORRUPT, 1001);
-  cluster.start(lagging);
-  assertRepaired(cluster, node);
-  assert.ok(!wasQuarantined(cluster, lagging));
-});
-
-test("a follower rejects a snapshot that was corrupted after the leader had verified it", () => {
-  const cluster = filledCluster(3);
-  const lagging = followerOf(cluster);
-  cluster.stop(lagging);
-  cluster.putMany(cluster.leader!, 300, "more");
-  assert.ok(cluster.awaitResponses());
-  const node = cluster.numberOf(cluster.leader!);
-  const warnings: string[] = [];
-  cluster.log = { ...silentLogger, warn: (_, fields) => warnings.push(`${fields?.["error"]}`) };
-  const { backend } = cluster.leader!;
-  const openSnapshot = backend.openSnapshot.bind(backend);
-  backend.openSnapshot = function* () {
-    const database = yield* openSnapshot();
+for (const runsEtcd of [false, true]) {
+  const outcome = runsEtcd ? "sends etcd no snapshot" : "learns from the rejection of its snapshot";
+  test(`a leader whose corruption no scrub has found yet ${outcome}`, () => {
+    const cluster = filledCluster(3);
+    const lagging = followerOf(cluster);
+    const node = cluster.numberOf(cluster.leader!);
+    cluster.stop(lagging);
+    cluster.putMany(cluster.leader!, 300, "more");
+    assert.ok(cluster.awaitResponses());
     flipBitIn(diskOf(cluster, node), VALUE_TO_CORRUPT, 1001);
-    return database;
-  };
-  cluster.start(lagging);
-  assertRepaired(cluster, node);
-  assert.match(warnings.join("\n"), /checksum mismatch in keys and values/);
-  assert.ok(!wasQuarantined(cluster, lagging));
-});
+    let rejectionCount = 0;
+    const warn: Logger["warn"] = (_, fields) => {
+      if (/checksum mismatch in keys and values/.test(`${fields?.["error"]}`)) rejectionCount++;
+    };
+    cluster.log = { ...silentLogger, warn };
+    if (runsEtcd) restartAsEtcd(cluster, lagging);
+    else cluster.start(lagging);
+    assertRepaired(cluster, node);
+    assert.equal(rejectionCount, runsEtcd ? 0 : 1);
+    assert.ok(!wasQuarantined(cluster, lagging));
+  });
+}
 
 const failToOpenSnapshot = (): Task<BackendSnapshot> =>
   waitFor((resume) => resume(new Error("not now")));

@@ -86,7 +86,7 @@ export const automationMutants: readonly Mutant[] = [
         replace(
           ConsistencyCheck.prototype,
           "checkSnapshotSource",
-          () => () => returning(undefined),
+          () => () => returning("unknown" as const),
         ),
       ),
   },
@@ -101,7 +101,7 @@ export const automationMutants: readonly Mutant[] = [
         replace(
           ConsistencyCheck.prototype,
           "checkSnapshotSource",
-          () => () => returning(undefined),
+          () => () => returning("unknown" as const),
         ),
       ),
   },

@@ -33,12 +33,14 @@
 //   watch 1 a [from=5] [progress]   create a watcher, whose events are checked at the end
 //   defrag 1                        start a defragmentation
 //   shrink 1                        the same, but as if it had already caught up with the leader
+//   pin 1, unpin 1                  begin or end a read, for which an installation must wait
 //   mutant NAME                     name the mutant that this scenario must detect (mutants/)
 //   expect 1|all get a=1|a=- [revision=5]    wait for this local state. "-" means absent
 //   expect 1|all learner URL        wait until the member list and Raft both have this learner
 //
 // Afterward, the network heals, all members restart, and the simulator's final checks run.
 
+import { ALL_REVISIONS, type Pin } from "../../../src/state/mvcc/pins.ts";
 import { MessageType, newMessage } from "../../../src/wire/generated/messages/raft.ts";
 import { encodeMemberRemoveRequest } from "../../../src/wire/generated/messages/rpc-cluster.ts";
 import {
@@ -98,6 +100,7 @@ function planOf(members: number, options: Record<string, unknown>): Plan {
 export class Scenario {
   #cluster: SimCluster | undefined;
   #workload: Workload | undefined;
+  #pin: Pin | undefined;
   readonly #prepare: (cluster: SimCluster) => void;
 
   constructor(prepare: (cluster: SimCluster) => void = () => {}) {
@@ -381,6 +384,12 @@ export class Scenario {
         break;
       case "campaign":
         this.#campaign(node);
+        break;
+      case "pin":
+        this.#pin = node.member!.mvcc.pins.acquire(ALL_REVISIONS);
+        break;
+      case "unpin":
+        this.#pin!.release();
         break;
       case "defrag":
         node.member!.maintenance.defragmenter.request(() => {});
