@@ -10,7 +10,7 @@ import { ServerMetrics } from "../server-metrics.ts";
 import { SnapshotReceiver } from "./receiver.ts";
 
 /** The receiver syncs after each chunk of this size. */
-const CHUNK = new Uint8Array(4 << 20);
+const CHUNK = new Uint8Array(16 << 20);
 
 /** Begins a transfer whose syncs complete only when the test calls an element of `syncs`. */
 function transfer(availableBytes = Infinity) {

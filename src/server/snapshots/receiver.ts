@@ -37,10 +37,10 @@ import type { IncomingIndex, PartialIndex } from "./incoming-index.ts";
 import { isForRepair } from "./sender.ts";
 
 /**
- * The number of bytes between two syncs. A sync takes tens of milliseconds. The next 4 MiB can be
- * received while a sync is running, so that disk and network I/O overlap.
+ * The number of bytes between two syncs. The next batch is received while a sync is running, so that
+ * disk and network I/O overlap. With 4 MiB, the fixed cost of a sync halves a fast disk's throughput.
  */
-const SYNC_EVERY_BYTES = 4 * 1024 * 1024;
+const SYNC_EVERY_BYTES = 16 << 20;
 const STOPPING = "the member is stopping";
 
 interface SnapshotReceiverDeps {
