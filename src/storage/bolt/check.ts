@@ -84,6 +84,8 @@ class StateChecker {
   readonly #options: CheckOptions;
   readonly #pageSize: number;
   readonly #pageCount: number;
+  /** Read once, because the file already holds all pages of a committed state. */
+  readonly #fileSizeBytes: number;
   readonly #reached = new PageSet();
   readonly #free = new PageSet();
   readonly #readAhead: ReadAhead;
@@ -97,6 +99,7 @@ class StateChecker {
     this.#options = options;
     this.#pageSize = meta.pageSize;
     this.#pageCount = meta.pageCount;
+    this.#fileSizeBytes = source.sizeBytes();
     this.#readAhead = new ReadAhead(source, meta.pageSize);
     this.#firstPage = new Uint8Array(meta.pageSize);
   }
@@ -222,12 +225,14 @@ class StateChecker {
     // kernel would then take them for hot pages, and evict the pages that clients need instead.
     if (header.overflow > 0) this.#readAhead.endSequence();
     const lengthBytes = (1 + header.overflow) * pageSize;
-    if (header.overflow > 0 && id * pageSize + lengthBytes > this.#source.sizeBytes()) {
-      throw new BoltError(BEYOND_FILE);
-    }
+    if (id * pageSize + lengthBytes > this.#fileSizeBytes) throw new BoltError(BEYOND_FILE);
     const bytes = (this.#buffers[depth] ??= new ReusedMemory()).allocate(lengthBytes);
     bytes.set(this.#firstPage);
-    if (header.overflow > 0) this.#source.read(bytes.subarray(pageSize), (id + 1) * pageSize);
+    if (header.overflow > 0) {
+      const rest = bytes.subarray(pageSize);
+      if (this.#source.read(rest, (id + 1) * pageSize) < rest.length)
+        throw new BoltError(BEYOND_FILE);
+    }
     return parsePage(bytes, viewOf(bytes), 0, lengthBytes, id);
   }
 
