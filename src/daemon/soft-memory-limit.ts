@@ -17,6 +17,7 @@ const MIN_GROWTH_BYTES = 8 * 1024 * 1024;
 /** About the speed at which the kernel provides new pages. */
 const PEAK_ALLOCATION_BYTES_PER_MS = 1e6;
 const MIN_POLL_MS = 10;
+const MAX_POLL_MS = 10_000;
 /** Polling stops this long after the last `start`, so an idle member has no extra timer. */
 const POLL_TIMEOUT_MS = 1000;
 
@@ -43,7 +44,7 @@ export class SoftMemoryLimit {
       this.#idleMs += delayMs;
       const untilLimitMs = this.#enforce() / PEAK_ALLOCATION_BYTES_PER_MS;
       if (this.#idleMs < POLL_TIMEOUT_MS)
-        this.#schedulePoll(Math.min(POLL_TIMEOUT_MS, Math.max(MIN_POLL_MS, untilLimitMs)));
+        this.#schedulePoll(Math.min(MAX_POLL_MS, Math.max(MIN_POLL_MS, untilLimitMs)));
     }, delayMs).unref();
   }
 

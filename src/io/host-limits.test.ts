@@ -3,6 +3,7 @@ import { test } from "node:test";
 import {
   cpuLimitCores,
   findLimitFiles,
+  findSocketStatsFile,
   lowestLimit,
   mappableBytes,
   socketMemoryBytes,
@@ -55,8 +56,10 @@ test("socket buffers count only in the nearest cgroup that has a limit", () => {
     "/cg/a/memory.stat": "anon 3\nsock 4\n",
   };
   const read = (path: string): string => files[path] ?? "";
-  assert.equal(socketMemoryBytes(["/cg/a/b/memory.max", "/cg/a/memory.max"], read), 4);
-  assert.equal(socketMemoryBytes(["/cg/a/b/memory.max"], read), 0);
+  const statsFile = findSocketStatsFile(["/cg/a/b/memory.max", "/cg/a/memory.max"], read);
+  assert.equal(statsFile, "/cg/a/memory.stat");
+  assert.equal(socketMemoryBytes(statsFile, read), 4);
+  assert.equal(findSocketStatsFile(["/cg/a/b/memory.max"], read), undefined);
 });
 
 test("cgroup v2 in a cgroup namespace", () => {

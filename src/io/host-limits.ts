@@ -7,40 +7,75 @@
 import { totalmem } from "node:os";
 import { dirname, join, relative } from "node:path/posix";
 import { readOrEmpty } from "./read-or-empty.ts";
+import { monotonicMs } from "./system-clock.ts";
 
 /** Returns the content of a file, or "" if it cannot be read. */
 type ReadText = (path: string) => string;
 
-let cachedLimitFiles: readonly string[] | undefined;
+/**
+ * Containers can be resized in place, so memory limits are read again after this time. Reading them
+ * takes seven files or more, which is too much for every measurement of an idle member.
+ */
+const MAX_LIMIT_AGE_MS = 5000;
+
+interface MemoryLimits {
+  readonly readAtMs: number;
+  readonly files: readonly string[];
+  /** The lower of the host's memory and the cgroups' limits. */
+  readonly limitBytes: number;
+  readonly isMappingLimited: boolean;
+  readonly socketStatsFile: string | undefined;
+}
+
+let latestLimits: MemoryLimits | undefined;
+
+function memoryLimits(): MemoryLimits {
+  const nowMs = monotonicMs();
+  if (latestLimits !== undefined && nowMs - latestLimits.readAtMs < MAX_LIMIT_AGE_MS)
+    return latestLimits;
+  const files = latestLimits?.files ?? findLimitFiles("memory", readOrEmpty);
+  latestLimits = {
+    readAtMs: nowMs,
+    files,
+    limitBytes: Math.min(totalmem(), lowestLimit(files, readOrEmpty)),
+    isMappingLimited: Number.isFinite(mappableBytes()),
+    socketStatsFile: findSocketStatsFile(files, readOrEmpty),
+  };
+  return latestLimits;
+}
 
 /**
  * Returns the memory usage in bytes at which this process is OOM-killed, fails to allocate, or is
- * put to sleep by the kernel (memory.high). The limits are read on each call, because containers
- * can be resized in place.
+ * put to sleep by the kernel (memory.high).
  */
 export function memoryLimitBytes(): number {
-  const limitBytes = Math.min(totalmem(), lowestLimit(memoryLimitFiles(), readOrEmpty));
-  const leftBytes = mappableBytes();
+  const { limitBytes, isMappingLimited } = memoryLimits();
+  const leftBytes = isMappingLimited ? mappableBytes() : limitBytes;
   if (leftBytes >= limitBytes) return limitBytes;
   return Math.min(limitBytes, sizeField(readOrEmpty("/proc/self/status"), "RssAnon") + leftBytes);
 }
 
-function memoryLimitFiles(): readonly string[] {
-  return (cachedLimitFiles ??= findLimitFiles("memory", readOrEmpty));
+/**
+ * Returns the file that reports the socket buffers that count against this process's memory limit.
+ * Only cgroup v2 counts them, and reports them for the whole cgroup.
+ */
+export function findSocketStatsFile(
+  limitFiles: readonly string[],
+  read: ReadText,
+): string | undefined {
+  // The nearest cgroup with a limit has the fewest other processes in it.
+  const limitFile = limitFiles.find(
+    (file) => /\.(max|high)$/.test(file) && Number.isFinite(lowestLimit([file], read)),
+  );
+  return limitFile && join(dirname(limitFile), "memory.stat");
 }
 
-/**
- * Returns the socket buffers that count against this process's memory limit. Only cgroup v2 counts
- * them, and reports them for the whole cgroup.
- */
+/** Returns the socket buffers that count against this process's memory limit. */
 export function socketMemoryBytes(
-  limitFiles: readonly string[] = memoryLimitFiles(),
+  statsFile: string | undefined = memoryLimits().socketStatsFile,
   read: ReadText = readOrEmpty,
 ): number {
-  // The nearest cgroup with a limit has the fewest other processes in it.
-  const limitFile = limitFiles.find((file) => Number.isFinite(lowestLimit([file], read)));
-  if (limitFile === undefined) return 0;
-  return Number(/^sock (\d+)$/m.exec(read(join(dirname(limitFile), "memory.stat")))?.[1] ?? 0);
+  return statsFile === undefined ? 0 : Number(/^sock (\d+)$/m.exec(read(statsFile))?.[1] ?? 0);
 }
 
 /**
