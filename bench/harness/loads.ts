@@ -101,20 +101,21 @@ interface PacedPut {
 }
 
 /**
- * Starts an open-loop stream of puts. Returns a function that stops it, and gives the p99 latency
- * in milliseconds of the puts that were sent between two Unix times.
+ * Starts an open-loop stream of puts. Returns a function that stops it, and gives a quantile of
+ * the latency, by default the p99, in milliseconds of the puts sent between two Unix times.
  */
 export async function startPacedPuts(
   generator: string,
   flags: readonly string[],
-): Promise<(fromUnixMs: number, toUnixMs: number) => Promise<number>> {
+): Promise<(fromUnixMs: number, toUnixMs: number, quantile?: number) => Promise<number>> {
   const writer = await startBackgroundProcess(generator, ["paced", "--timeout=30s", ...flags]);
-  return async (fromUnixMs, toUnixMs) => {
-    const latencies = (JSON.parse(await writer.end()) as PacedPut[])
+  let output: Promise<string> | undefined;
+  return async (fromUnixMs, toUnixMs, quantile = 0.99) => {
+    const latencies = (JSON.parse(await (output ??= writer.end())) as PacedPut[])
       .filter(({ sentUnixMs }) => sentUnixMs >= fromUnixMs && sentUnixMs <= toUnixMs)
       .map(({ latencyMs }) => latencyMs)
       .sort((a, b) => a - b);
-    return latencies[Math.floor(0.99 * latencies.length)] ?? Number.NaN;
+    return latencies[Math.floor(quantile * latencies.length)] ?? Number.NaN;
   };
 }
 

@@ -141,7 +141,11 @@ func countEvents(ctx context.Context, connections []*clientv3.Client) *atomic.In
 		// A linearizable read first, so that a follower has applied all earlier writes.
 		_, err := c.Get(ctx, "/")
 		fail(err)
-		responses := c.Watch(ctx, *prefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
+		options := []clientv3.OpOption{clientv3.WithPrefix(), clientv3.WithCreatedNotify()}
+		if *prevKV {
+			options = append(options, clientv3.WithPrevKV())
+		}
+		responses := c.Watch(ctx, *prefix, options...)
 		<-responses
 		go func() {
 			for response := range responses {

@@ -63,6 +63,7 @@ var (
 	lease    = flag.Int64("lease", 0, "fill: ID of the lease to attach the keys to")
 	revision = flag.Int64("revision", 0, "application: the revision at which a watch starts")
 	scatter  = flag.Bool("scatter", false, "fill: write the keys in random order, in 50 directories")
+	prevKV   = flag.Bool("prev-kv", false, "kube-update: the watchers ask for previous values")
 	pids     = flag.String("pids", "", "kube-*: comma-separated server processes whose CPU time is reported")
 )
 

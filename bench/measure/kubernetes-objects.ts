@@ -28,6 +28,8 @@ interface Workload {
   readonly objects: number;
   /** The number of concurrent requests. */
   readonly clients: number;
+  /** Kubernetes up to 1.37 watches with `prev_kv`. */
+  readonly watchesPrevKv?: true;
   /** The target for one member: Quorate's CPU time per request divided by etcd's. */
   readonly maxCpuRatio: number;
 }
@@ -36,13 +38,14 @@ const PODS = { operation: "update", valueBytes: 10_000, objects: 5000, clients: 
 
 const SMALL: Workload = { ...PODS, name: "Update, 500 B", valueBytes: 500, maxCpuRatio: 0.15 };
 const MEDIUM: Workload = { ...PODS, name: "Update, 10 KB", maxCpuRatio: 0.35 };
+const PREV_KV: Workload = { ...MEDIUM, name: "Update, 10 KB, prev_kv", watchesPrevKv: true };
 const LARGE: Workload = {
   ...PODS,
   name: "Update, 100 KB",
   valueBytes: 100_000,
   objects: 500,
   clients: 20,
-  maxCpuRatio: 0.5,
+  maxCpuRatio: 0.45,
 };
 const LIST: Workload = {
   ...PODS,
@@ -52,6 +55,8 @@ const LIST: Workload = {
   maxCpuRatio: 0.5,
 };
 
+const WORKLOADS: readonly Workload[] = [SMALL, MEDIUM, PREV_KV, LARGE, LIST];
+
 interface Topology {
   readonly name: string;
   readonly members: number;
@@ -60,8 +65,8 @@ interface Topology {
 }
 
 const TOPOLOGIES: Readonly<Record<"single" | "cluster" | "latency", Topology>> = {
-  single: { name: "1 member", members: 1, rttMs: 0, workloads: [SMALL, MEDIUM, LARGE, LIST] },
-  cluster: { name: "3 members", members: 3, rttMs: 0, workloads: [SMALL, MEDIUM, LARGE, LIST] },
+  single: { name: "1 member", members: 1, rttMs: 0, workloads: WORKLOADS },
+  cluster: { name: "3 members", members: 3, rttMs: 0, workloads: WORKLOADS },
   latency: { name: "3 members, 20 ms RTT", members: 3, rttMs: 20, workloads: [MEDIUM, LARGE] },
 };
 
@@ -104,7 +109,7 @@ export function measureObjects(
 async function measure(
   bench: Bench,
   cluster: BenchCluster,
-  { operation, valueBytes, objects, clients }: Workload,
+  { operation, valueBytes, objects, clients, watchesPrevKv }: Workload,
 ): Promise<Sample> {
   cluster.resetPeakBytes();
   const output = await capture(bench.tools.load, [
@@ -114,6 +119,7 @@ async function measure(
     `--val-size=${valueBytes}`,
     `--keys=${objects}`,
     `--clients=${clients}`,
+    `--prev-kv=${watchesPrevKv === true}`,
     `--seconds=${bench.seconds}`,
   ]);
   const peakMegabytes = cluster.peakBytes() / 1e6;
