@@ -58,6 +58,15 @@ it("Crc32c matches the reference implementation for ranges of alternating arrays
   );
 });
 
+it("Crc32c gives the same result for inputs that it collects and for those that it does not", () => {
+  const bytes = Uint8Array.from({ length: 200_000 }, (_, i) => (i * i + 7 * i) % 251);
+  const crc = new Crc32c();
+  let end = 0;
+  for (let count = 0; end < 190_000; count++)
+    crc.update(bytes, end, (end += count % 100 === 99 ? 5000 : (count * 37) % 1500));
+  assert.equal(crc.value, referenceCrc(bytes.subarray(0, end)));
+});
+
 it("the 16-byte fast path matches byte-by-byte computation", () => {
   const bytes = Uint8Array.from({ length: 700 }, (_, i) => (i * i + 7 * i) % 251).subarray(3);
   let expected = 99;

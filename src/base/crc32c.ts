@@ -10,10 +10,9 @@ export type NativeCrc = (bytes: Uint8Array, previous: number) => number;
  * @atLeast 16 One iteration of slicing-by-16 reads 16 bytes.
  */
 const MIN_BULK_BYTES = 256;
-/**
- * The minimum input length for slicing-by-16 in `Crc32c`. It exceeds the length of a revision key,
- * which comes from another array and would otherwise evict the cached DataView for every record.
- */
+/** `Crc32c` collects shorter inputs than this, because copying them costs less than a call. */
+const MAX_GATHERED_BYTES = 2048;
+/** For fewer bytes, a loop copies faster than a view can be created. */
 const MIN_VIEWED_BYTES = 32;
 
 const tables = makeTables(0x82f63b78, 16);
@@ -70,32 +69,36 @@ export function sliceBy8(
   return ~crc >>> 0;
 }
 
-/**
- * A CRC-32C over many short ranges of the same few arrays, such as the records in a page. Keeping
- * the DataView of the last array makes slicing-by-16 pay off for those too.
- */
+/** A CRC-32C over many short inputs, such as the records of a database. */
 export class Crc32c {
-  /** Signed, so that V8 does not box it. */
-  #state = ~0;
-  #bytes: Uint8Array | undefined;
-  #view: DataView | undefined;
+  readonly #gathered = new Uint8Array(16 * MAX_GATHERED_BYTES);
+  #gatheredBytes = 0;
+  #crc = 0;
 
   get value(): number {
-    return ~this.#state >>> 0;
+    this.#flush();
+    return this.#crc;
   }
 
   update(bytes: Uint8Array, start = 0, end: number = bytes.length): void {
-    let at = start;
-    let crc = this.#state;
-    if (end - start >= MIN_VIEWED_BYTES && end - start < MIN_BULK_BYTES) {
-      if (bytes !== this.#bytes) {
-        this.#bytes = bytes;
-        this.#view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
-      }
-      at = end - ((end - start) % 16);
-      crc = updateSlice16(this.#view!, start, at, crc);
+    const length = end - start;
+    const gathered = this.#gathered;
+    if (length >= MAX_GATHERED_BYTES) {
+      this.#crc = crc32c(bytes, start, end, this.value);
+      return;
     }
-    this.#state = ~crc32c(bytes, at, end, ~crc);
+    if (this.#gatheredBytes + length > gathered.length) this.#flush();
+    const at = this.#gatheredBytes;
+    if (length >= MIN_VIEWED_BYTES) gathered.set(bytes.subarray(start, end), at);
+    else
+      for (let offset = 0; offset < length; offset++)
+        gathered[at + offset] = bytes[start + offset]!;
+    this.#gatheredBytes += length;
+  }
+
+  #flush(): void {
+    this.#crc = crc32c(this.#gathered, 0, this.#gatheredBytes, this.#crc);
+    this.#gatheredBytes = 0;
   }
 }
 
