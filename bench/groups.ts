@@ -2,6 +2,7 @@
 
 import type { Bench, Row } from "./analysis/rows.ts";
 import type { Certificate } from "./harness/servers.ts";
+import { measureBusyHost } from "./measure/busy-host.ts";
 import { measureCli } from "./measure/cli.ts";
 import {
   measureCatchUp,
@@ -83,6 +84,7 @@ export const GROUPS: readonly Group[] = [
   { name: "first-puts", measure: measureFirstPuts, usualSeconds: 20 },
   { name: "new-cluster", measure: measureNewCluster, usualSeconds: 40 },
   { name: "cpu-limits", measure: measureCpuLimits, rounds: 1, usualSeconds: 70 },
+  { name: "busy-host", measure: measureBusyHost, rounds: 3, usualSeconds: 150 },
   { name: "failover", measure: measureFailover, usualSeconds: 30 },
   { name: "catch-up", measure: measureCatchUp, rounds: 1, usualSeconds: 80 },
   { name: "defragmentation", measure: measureDefragmentation, rounds: 3, usualSeconds: 60 },
