@@ -522,6 +522,8 @@ async function withoutQuorum(browser: Browser): Promise<void> {
   const [last, ...others] = cluster.members;
   const client = new Client({ endpoints: [last!.endpoint] });
   await client.kv.put({ key: Buffer.from("known"), value: Buffer.from("by all") });
+  await client.kv.put({ key: Buffer.from("gone") });
+  await client.kv.deleteRange({ key: Buffer.from("gone") });
   client.close();
   const page = await openPage(browser, last!.endpoint.slice("http://".length));
   await Promise.all(others.map((member) => member.stop()));
@@ -530,6 +532,9 @@ async function withoutQuorum(browser: Browser): Promise<void> {
   await checkAccessibility(page);
   await navigate(page, keyRoute("known"));
   await page.getByText("by all").waitFor();
+  await click(page, "Deleted");
+  await page.getByRole("link", { name: /^gone/ }).click();
+  await page.getByText("Revision 4 deleted").waitFor();
   await page.close();
   await last!.stop();
   const started = last!.start();

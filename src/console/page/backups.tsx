@@ -68,14 +68,14 @@ const BACKUP_COLUMNS: readonly Column<Backup>[] = [
     render: ({ unix_ms, name }) => (
       <>
         {time(unix_ms)}
-        <div class="code note">{name}</div>
+        <div class="code note file">{name}</div>
       </>
     ),
   },
   { title: "State", class: "wrap", render: (backup) => <BackupState backup={backup} /> },
   {
     title: "Size",
-    class: "number",
+    class: "number optional",
     render: ({ state, size_bytes }) =>
       state === undefined || toNumber(size_bytes) < 0 ? "–" : <Size bytes={toNumber(size_bytes)} />,
   },
