@@ -67,11 +67,12 @@ const PACKAGES = {
   "http-proxy-agent": "daemon/backup/s3-agent.ts",
   "https-proxy-agent": "daemon/backup/s3-agent.ts",
   koffi: "io/",
+  luxon: "cmd/common/(local-zone|time-argument).ts",
   "pprof-format": "daemon/telemetry/pprof.ts",
   preact: "console/page/",
   uplot: "console/page/",
   ws: "net/gateway/",
-  yaml: "(daemon|console|cmd/etcdctl/commands/access)/",
+  yaml: "(cli|console|cmd/etcdctl/commands/access)/",
 };
 
 const TESTS = "\\.test\\.ts$|/testing/";
