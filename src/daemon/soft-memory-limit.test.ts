@@ -52,8 +52,8 @@ test("live data above the soft limit is collected only once for each 8 MiB of ga
 test("a member with plenty of memory rarely measures it, and an idle one stops", (t) => {
   const { state, run } = startProcess(t, 4096, 100);
   run(5000, 0.01);
-  assert.ok(state.reads <= 10, `${state.reads} measurements`);
-  run(2000, 0);
+  assert.ok(state.reads <= 3, `${state.reads} measurements`);
+  run(10_000, 0);
   const { reads } = state;
   run(10_000, 0);
   assert.equal(state.reads, reads);

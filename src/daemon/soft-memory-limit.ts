@@ -26,7 +26,9 @@ export class SoftMemoryLimit {
   #timer: NodeJS.Timeout | undefined;
   /** The lowest usage since the last collection that this class requested. */
   #minUsedBytes = Number.POSITIVE_INFINITY;
+  /** For how long polls have found that `start` was not called since the previous one. */
   #idleMs = 0;
+  #wasStarted = false;
 
   constructor(memory: Pick<ProcessMemory, "read" | "collectGarbage">) {
     this.#memory = memory;
@@ -34,14 +36,15 @@ export class SoftMemoryLimit {
 
   /** Polls for a while. Call it after every collection, which shows that the member allocates. */
   start(): void {
-    this.#idleMs = 0;
+    this.#wasStarted = true;
     if (this.#timer === undefined) this.#schedulePoll(MIN_POLL_MS);
   }
 
   #schedulePoll(delayMs: number): void {
     this.#timer = setTimeout(() => {
       this.#timer = undefined;
-      this.#idleMs += delayMs;
+      this.#idleMs = this.#wasStarted ? 0 : this.#idleMs + delayMs;
+      this.#wasStarted = false;
       const untilLimitMs = this.#enforce() / PEAK_ALLOCATION_BYTES_PER_MS;
       if (this.#idleMs < POLL_TIMEOUT_MS)
         this.#schedulePoll(Math.min(MAX_POLL_MS, Math.max(MIN_POLL_MS, untilLimitMs)));
