@@ -1,5 +1,5 @@
 // The formats in which a value can be typed. A textarea turns every CR into LF, so a line break
-// stands for LF in "Text", and for CRLF in "CRLF text". Only the other formats can express all bytes.
+// stands for LF in "Text", and for CRLF in "CRLF text". The others can express all bytes.
 //
 // Values are strings with one character per byte.
 
