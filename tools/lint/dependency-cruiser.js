@@ -66,13 +66,14 @@ const PACKAGES = {
   "dns-packet": "net/dns-message.ts",
   "http-proxy-agent": "daemon/backup/s3-agent.ts",
   "https-proxy-agent": "daemon/backup/s3-agent.ts",
+  "js-yaml": "cmd/etcdctl/commands/access/",
   koffi: "io/",
   luxon: "cmd/common/(local-zone|time-argument).ts",
   "pprof-format": "daemon/telemetry/pprof.ts",
   preact: "console/page/",
   uplot: "console/page/",
   ws: "net/gateway/",
-  yaml: "(cli|console|cmd/etcdctl/commands/access)/",
+  yaml: "(cli|console)/",
 };
 
 const TESTS = "\\.test\\.ts$|/testing/";

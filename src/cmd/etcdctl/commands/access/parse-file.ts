@@ -1,21 +1,9 @@
 // Reads and validates an access file, including the passwords that it refers to.
 //
-// Every scalar is text (YAML's failsafe schema), so a user named `no` or a key such as `007` means
-// what it says. No message contains a password, even one that was put into the wrong field.
+// No message contains a password, even one that was put into the wrong field.
 
 import { readFileSync } from "node:fs";
 import { resolve } from "node:path";
-import {
-  type ErrorCode,
-  isAlias,
-  isMap,
-  isScalar,
-  isSeq,
-  LineCounter,
-  type Node,
-  parseDocument,
-  visit,
-} from "yaml";
 import { bytesOf } from "../../../../base/byte-text.ts";
 import { listOf } from "../../../../base/english.ts";
 import { fileErrorText } from "../../../../base/file-error.ts";
@@ -37,11 +25,7 @@ import {
   RESERVED_PREFIX,
   rangeOfPrefix,
 } from "./model.ts";
-
-export interface Problem {
-  readonly line: number;
-  readonly text: string;
-}
+import { type Node, type Problem, parseYamlTree } from "./yaml-tree.ts";
 
 export interface PasswordSources {
   /** The base of relative paths. */
@@ -54,15 +38,10 @@ export function parseAccessFile(
   bytes: Uint8Array,
   sources: PasswordSources,
 ): AccessFile | Problem[] {
-  const source = fileText(bytes);
-  // Either would silently turn a name or a key into another one.
-  const invalidAt = source.search(/[\0\ufffd]/);
-  if (invalidAt >= 0) {
-    const text = "this is not valid text; save the file as UTF-8";
-    return [{ line: source.slice(0, invalidAt).split("\n").length, text }];
-  }
-  const reader = new Reader(source, sources);
-  const file = reader.problems.length === 0 ? reader.read() : undefined;
+  const root = parseYamlTree(fileText(bytes));
+  if (!("kind" in root)) return [root];
+  const reader = new Reader(sources);
+  const file = reader.read(root);
   if (file !== undefined && reader.problems.length === 0) return file;
   return reader.problems.sort((a, b) => a.line - b.line);
 }
@@ -71,66 +50,21 @@ const PASSWORD_FIELDS = ["password-file", "password-env", "no-password"] as cons
 const RANGE_FIELDS = ["prefix", "key", "from-key"] as const;
 const BOOLEANS = { true: /^(true|yes|on)$/i, false: /^(false|no|off)$/i };
 
-/** Replaces the messages that speak of the parser instead of the file. */
-const YAML_ERRORS: Partial<Record<ErrorCode, string>> = {
-  MULTIPLE_DOCS: "the file has several documents",
-  MULTILINE_IMPLICIT_KEY: 'expected a line like "name: value", with a space after the colon',
-};
-
 /** Ends the reading of one entry. The problem has already been recorded. */
 class InvalidEntry extends Error {}
 
-/** A key with nothing after its colon. */
-function isBlank(node: Node | undefined): boolean {
-  return node === undefined || (isScalar(node) && node.type === "PLAIN" && node.value === "");
-}
-
 class Reader {
   readonly problems: Problem[] = [];
-  readonly #lines = new LineCounter();
   readonly #sources: PasswordSources;
-  readonly #root: Node | undefined;
-  /** The node that each alias stands for. */
-  readonly #aliases = new Map<unknown, Node>();
 
-  constructor(source: string, sources: PasswordSources) {
+  constructor(sources: PasswordSources) {
     this.#sources = sources;
-    const document = parseDocument(source, {
-      schema: "failsafe",
-      lineCounter: this.#lines,
-      // Pretty errors quote the line, and the library's check for unique keys is quadratic.
-      prettyErrors: false,
-      uniqueKeys: false,
-    });
-    // Later errors usually follow from the first. A warning is, for example, an unknown tag.
-    const [error] = [...document.errors, ...document.warnings];
-    if (error !== undefined) {
-      const { line } = this.#lines.linePos(error.pos[0]);
-      const reason = source.split("\n")[line - 1]?.includes("\u00a0")
-        ? "the line has a no-break space (U+00A0); replace it with a space"
-        : (YAML_ERRORS[error.code] ?? error.message.replace(/: .*/s, ""));
-      this.problems.push({ line, text: `invalid YAML: ${reason}` });
-    }
-    const anchors = new Map<string, Node>();
-    if (source.includes("*")) {
-      visit(document, {
-        Node: (_, node) => {
-          if (!isAlias(node)) return void (node.anchor && anchors.set(node.anchor, node));
-          const target = anchors.get(node.source);
-          if (target !== undefined) this.#aliases.set(node, target);
-          else this.#report(node, "the alias has no anchor; quote a value that begins with *");
-        },
-      });
-    }
-    this.#root = document.contents ?? undefined;
   }
 
-  read(): AccessFile | undefined {
+  read(root: Node): AccessFile | undefined {
     return this.#try(() => {
-      // With --prune, a file that a failed command has left empty would delete everything.
-      if (isBlank(this.#root)) this.#fail(this.#root, "the file is empty");
       const names = ["authentication", "users", "roles", "quotas"] as const;
-      const fields = this.#fields(this.#root!, "the file", names);
+      const fields = this.#fields(root, "the file", names);
       const roleEntries = this.#entries(fields.roles, "roles");
       const roles = new Map<string, Permissions>();
       for (const [name, { key, value }] of roleEntries) {
@@ -149,7 +83,7 @@ class Reader {
     });
   }
 
-  #role(name: string, key: Node, value: Node | undefined): Permissions {
+  #role(name: string, key: Node, value: Node): Permissions {
     this.#checkName(name, key);
     if (name === ROOT) this.#fail(key, "the role root is built in; remove it from roles");
     if (name.startsWith(RESERVED_PREFIX))
@@ -174,14 +108,14 @@ class Reader {
     if (field === "from-key") return { access, key: key || "\0", rangeEnd: OPEN_END };
     const permission = { access, key, rangeEnd: end === undefined ? "" : this.#key(end) };
     if (key === "") this.#fail(node, 'a key cannot be empty; for all keys, write prefix: ""');
-    if (!isValidRange(permission)) this.#fail(end, "range-end must sort after key");
+    if (!isValidRange(permission)) this.#fail(end ?? node, "range-end must sort after key");
     return permission;
   }
 
   #user(
     name: string,
     key: Node,
-    value: Node | undefined,
+    value: Node,
     declaredRoles: ReadonlyMap<string, unknown>,
   ): DeclaredUser {
     this.#checkName(name, key);
@@ -195,7 +129,7 @@ class Reader {
     const [field, another] = PASSWORD_FIELDS.filter((one) => fields[one] !== undefined);
     if (another !== undefined) this.#fail(key, `a user cannot have both ${field} and ${another}`);
     const password = field && this.#password(field, fields[field]!);
-    return { roles, password: password ?? { kind: "unmanaged" }, line: this.#lineOf(key) };
+    return { roles, password: password ?? { kind: "unmanaged" }, line: key.line };
   }
 
   #password(field: (typeof PASSWORD_FIELDS)[number], node: Node): Password {
@@ -247,15 +181,16 @@ class Reader {
   // The shapes of YAML.
 
   /** Returns the pairs of a mapping by their keys. */
-  #entries(node: Node | undefined, what: string): Map<string, { key: Node; value?: Node }> {
-    const entries = new Map<string, { key: Node; value?: Node }>();
-    if (isBlank(node)) return entries;
-    if (!isMap(node)) this.#fail(node, `${what} must be a mapping, with entries like "name: …"`);
-    for (const pair of node.items) {
-      const key = this.#resolve(pair.key);
+  #entries(node: Node | undefined, what: string): Map<string, { key: Node; value: Node }> {
+    const entries = new Map<string, { key: Node; value: Node }>();
+    if (node === undefined || node.kind === "blank") return entries;
+    if (node.kind !== "mapping")
+      this.#fail(node, `${what} must be a mapping, with entries like "name: …"`);
+    for (let at = 0; at < node.items.length; at += 2) {
+      const key = node.items[at]!;
       const name = this.#text(key);
       if (entries.has(name)) this.#report(key, `${quote(name)} appears twice in ${what}`);
-      entries.set(name, pair.value === null ? { key } : { key, value: this.#resolve(pair.value) });
+      entries.set(name, { key, value: node.items[at + 1]! });
     }
     return entries;
   }
@@ -267,28 +202,30 @@ class Reader {
   ): Partial<Record<Name, Node>> {
     const fields: Partial<Record<Name, Node>> = {};
     for (const [name, { key, value }] of this.#entries(node, what)) {
-      // Without a space after its colon, a value is part of the name.
-      const shown = quote(name.replace(/[:=].*/s, ""));
-      if (value === undefined) this.#fail(key, `${shown} needs a colon, a space and a value`);
-      if (!names.includes(name as Name))
-        this.#fail(key, `unknown field ${shown}; ${what} can have ${listOf(names)}`);
+      if (!names.includes(name as Name)) {
+        // Without a space after its colon, a value is part of the name.
+        const [shown = "", value] = name.split(/[:=\s]/);
+        if (value !== undefined) this.#fail(key, `${quote(shown)} needs a colon and a space`);
+        this.#fail(key, `unknown field ${quote(shown)}; ${what} can have ${listOf(names)}`);
+      }
       fields[name as Name] = value;
     }
     return fields;
   }
 
   #list(node: Node | undefined, what: string): Node[] {
-    if (isBlank(node)) return [];
-    if (!isSeq(node)) this.#fail(node, `${what} must be a list`);
-    return node.items.map((item) => this.#resolve(item));
+    if (node === undefined || node.kind === "blank") return [];
+    if (node.kind !== "list") this.#fail(node, `${what} must be a list`);
+    return node.items;
   }
 
   #text(node: Node): string {
     // A blank prefix, as a template leaves it for an unset variable, would grant every key.
-    if (isBlank(node)) this.#fail(node, 'a value is missing; write "" if it is meant to be empty');
-    if (!isScalar(node) || typeof node.value !== "string") this.#fail(node, "expected text");
-    if (/\p{Surrogate}/u.test(node.value)) this.#fail(node, "the text is not valid Unicode");
-    return node.value;
+    if (node.kind === "blank")
+      this.#fail(node, 'a value is missing; write "" if it is meant to be empty');
+    if (node.kind !== "text") this.#fail(node, "expected text");
+    if (/\p{Surrogate}/u.test(node.text)) this.#fail(node, "the text is not valid Unicode");
+    return node.text;
   }
 
   #boolean(node: Node): boolean {
@@ -299,26 +236,18 @@ class Reader {
 
   /** Reads text, or any bytes as `{ base64: … }`. */
   #key(node: Node): string {
-    if (!isMap(node)) return latin1(bytesOf(this.#text(node)));
+    if (node.kind !== "mapping") return latin1(bytesOf(this.#text(node)));
     const text = this.#text(this.#fields(node, "a binary key", ["base64"]).base64 ?? node);
     const bytes = Buffer.from(text, "base64");
     if (bytes.toString("base64") !== text) this.#fail(node, "this is not valid base64");
     return latin1(bytes);
   }
 
-  #resolve(node: unknown): Node {
-    return this.#aliases.get(node) ?? (node as Node);
+  #report(node: Node, text: string): void {
+    this.problems.push({ line: node.line, text });
   }
 
-  #lineOf(node: Node | undefined): number {
-    return this.#lines.linePos(node?.range?.[0] ?? 0).line;
-  }
-
-  #report(node: Node | undefined, text: string): void {
-    this.problems.push({ line: this.#lineOf(node), text });
-  }
-
-  #fail(node: Node | undefined, text: string): never {
+  #fail(node: Node, text: string): never {
     this.#report(node, text);
     throw new InvalidEntry();
   }
