@@ -10,10 +10,10 @@ export const SERVERS: readonly string[] = [
   "127.0.0.2",
   "fe80::53%lo",
 ];
-/** The interface as a number, no interface at all, a closed port, and text that is no address. */
+/** The interface as a number, a missing route, a closed port, and text that is no address. */
 const ODD_SERVERS = [
   "fe80::53%1",
-  "fe80::53",
+  "fd00::53",
   "127.0.0.9",
   "localhost",
   "127.0.0.2:53",
