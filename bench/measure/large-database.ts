@@ -1,5 +1,5 @@
-// Measures the operations whose cost makes etcd advise against more than 8 GB, on one member with a
-// million Kubernetes objects of 10 KB. The servers take turns, and each writes its own database,
+// Measures the operations whose cost makes etcd advise against more than 8 GB, on one member with
+// 10 GB of Kubernetes objects. The servers take turns, and each writes its own database,
 // because two such files would compete for the page cache.
 
 import { execFileSync } from "node:child_process";
@@ -22,7 +22,8 @@ import {
 } from "../harness/servers.ts";
 import { LoadedCluster, OBJECT_BYTES } from "../harness/sustained-cluster.ts";
 
-const OBJECTS = 1_000_000;
+/** With partly filled pages, an object takes 11 KB of the file. */
+const OBJECTS = 900_000;
 const SMALL_OBJECTS = 20_000;
 /**
  * The share of the objects that have an old revision to compact. These single puts also push the
@@ -43,7 +44,8 @@ export async function measureLargeDatabase(bench: Bench): Promise<Row[]> {
   if (freeBytes() < neededBytes)
     throw new Error(`this group needs ${round(neededBytes / 1e9)} GB of free space in ${tmpdir()}`);
   const samplesOf = await alternate(bench.rounds, (kind) => measureServer(bench, kind, objects));
-  const rows = (operation: string) => rowsFor(`${(objects * OBJECT_BYTES) / 1e9} GB: ${operation}`);
+  const rows = (operation: string) =>
+    rowsFor(`${objects.toLocaleString("en")} × 10 KB: ${operation}`);
   const newMember = rows(`a new member at ${PUT_RATE} puts/s`);
   const list = rows("paged list");
   const compaction = rows(`compaction of ${100 * REWRITTEN_FRACTION}% at ${PUT_RATE} puts/s`);
