@@ -88,7 +88,7 @@ export const GROUPS: readonly Group[] = [
   { name: "failover", measure: measureFailover, usualSeconds: 30 },
   { name: "catch-up", measure: measureCatchUp, rounds: 1, usualSeconds: 80 },
   { name: "defragmentation", measure: measureDefragmentation, rounds: 3, usualSeconds: 60 },
-  { name: "large-database", measure: measureLargeDatabase, rounds: 1, usualSeconds: 750 },
+  { name: "large-database", measure: measureLargeDatabase, rounds: 1, usualSeconds: 1100 },
   { name: "contention", measure: measureContention, rounds: 3, usualSeconds: 130 },
   { name: "floods", measure: measureFloods, usualSeconds: 60 },
   { name: "expensive-requests", measure: measureExpensiveRequests, usualSeconds: 70 },

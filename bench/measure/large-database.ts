@@ -61,6 +61,7 @@ export async function measureLargeDatabase(bench: Bench): Promise<Row[]> {
     compaction("p99 put latency", "ms", samplesOf("compactionP99Ms")),
     defragmentation("duration", "s", samplesOf("defragmentationSeconds")),
     defragmentation("p99 put latency", "ms", samplesOf("defragmentationP99Ms")),
+    defragmentation("size afterward", "MB", samplesOf("defragmentedMegabytes")),
     rows("snapshot save")("duration", "s", samplesOf("saveSeconds")),
     rows("snapshot restore")("time to first read", "s", samplesOf("restoreSeconds")),
   ];
@@ -135,6 +136,8 @@ class LargeRun {
       compactionP99Ms: compaction.p99Ms,
       defragmentationSeconds: defragmentation.seconds,
       defragmentationP99Ms: defragmentation.p99Ms,
+      // Quorate moves pages within the file, so it is faster, but may reclaim less.
+      defragmentedMegabytes: (await loaded.databaseBytes()) / 1e6,
       saveSeconds: await this.#time("snapshot save", () => this.#runTool("etcdctl", save)),
     };
   }
