@@ -215,8 +215,8 @@ export class SnapshotUpload {
 // which writes it to disk. Raft receives the message once the file is durable.
 //
 // Input is coalesced into larger chunks, because most of a write's cost is the fixed handoff to the
-// thread pool. Two buffers alternate: one fills while the other is being written, and reading pauses
-// when both are full. A new buffer for each chunk would keep the garbage collector busy.
+// thread pool. Two buffers alternate: one fills while the other is being written, and reading
+// pauses when both are full. A new buffer for each chunk would keep the garbage collector busy.
 
 /**
  * etcd's snapshotLimitByte. It applies only to the MsgSnap, which includes the member list.

@@ -37,8 +37,9 @@ import type { IncomingIndex, PartialIndex } from "./incoming-index.ts";
 import { isForRepair } from "./sender.ts";
 
 /**
- * The number of bytes between two syncs. The next batch is received while a sync is running, so that
- * disk and network I/O overlap. With 4 MiB, the fixed cost of a sync halves a fast disk's throughput.
+ * The number of bytes between two syncs. The next batch is received while a sync is running, so
+ * that disk and network I/O overlap. With 4 MiB, the fixed cost of a sync halves a fast disk's
+ * throughput.
  */
 const SYNC_EVERY_BYTES = 16 << 20;
 const STOPPING = "the member is stopping";

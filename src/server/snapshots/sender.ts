@@ -10,8 +10,8 @@
 // A member that may have diverged sends no snapshot, because the recipient would inherit its data.
 //
 // A database is verified before it is installed. Quorate does that when it receives one, but etcd
-// does not, so the sender verifies it first unless it knows that the recipient runs Quorate. It also
-// does so after a failed transfer, because it must find out if its own file was the cause.
+// does not, so the sender verifies it first unless it knows that the recipient runs Quorate. It
+// also does so after a failed transfer, because it must find out if its own file was the cause.
 //
 //   MsgSnap ─► check the source ─► openSnapshot ─► network.sendSnapshot ─► raft.reportSnapshot
 
