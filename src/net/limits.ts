@@ -127,25 +127,22 @@ export const QUEUED_OVERHEAD_BYTES = 256;
 
 /**
  * Chunk size of a streamed response. A response is streamed if it is too large to encode in one
- * step. Reading one chunk takes about 0.25 ms.
+ * step. An event-loop iteration sends one chunk, which takes 0.5 to 1 ms, and a saturated member's
+ * sends more (response-scheduler.ts). Larger chunks save little, and delay each write several
+ * times.
  */
-export const LARGE_RESPONSE_CHUNK_BYTES: number = 256 * 1024;
-/**
- * Streamed response bytes encoded per event-loop iteration, about 0.5 ms of work. A saturated
- * member encodes more (see response-scheduler.ts).
- */
-export const LARGE_RESPONSE_BATCH_BYTES: number = 512 * 1024;
+export const LARGE_RESPONSE_CHUNK_BYTES: number = 512 * 1024;
 /**
  * A socket gets no more chunks while it has more unsent bytes than this. The amount is enough to
  * saturate a fast link.
  */
 export const LARGE_RESPONSE_BACKLOG_BYTES: number = 256 * 1024;
 /**
- * While the number of streamed responses is within this limit, each can buffer 512 KiB ahead of its
- * client, or 32 MiB in total. With more responses, chunks shrink to 25% of their size and each
- * socket gets one chunk at a time.
+ * While the number of streamed responses is within this limit, each can buffer 768 KiB ahead of its
+ * client, or 30 MiB in total. With more responses, chunks shrink to 64 KiB and each socket gets one
+ * chunk at a time.
  */
-export const MAX_FULL_CHUNK_RESPONSES = 64;
+export const MAX_FULL_CHUNK_RESPONSES = 40;
 /** A streamed response is aborted if the client reads nothing within this timeout. */
 export const LARGE_RESPONSE_STALL_MS = 60_000;
 

@@ -8,8 +8,8 @@ import { bufferPool } from "../base/buffer-pool.ts";
  */
 export const OUTPUT_BUFFER_BYTES = 65_536;
 /**
- * Fits one chunk of a streamed Range response, or a full watch response, together with its frame
- * headers. Each write wakes the client, so bulk data is sent in fewer, larger writes.
+ * Fits a full watch response together with its frame headers. Each write wakes the client, so bulk
+ * data is sent in fewer, larger writes.
  */
 export const BULK_BUFFER_BYTES: number = 320 * 1024;
 

@@ -5,7 +5,7 @@ import { allocUninitialized } from "../base/alloc.ts";
 /** The maximum number of records per call. */
 export const MAX_COPIES = 1024;
 /** The default size of `RecordCopies.bytes`. A single large record may need more. */
-const DEFAULT_BUFFER_BYTES = 384 << 10;
+const DEFAULT_BUFFER_BYTES = 512 << 10;
 
 /** The records to copy and their destinations. Tombstones are not allowed. */
 export class RecordCopies {

@@ -6,6 +6,7 @@
 import { assert } from "../../base/assert.ts";
 import { writeUint32 } from "../../base/big-endian.ts";
 import { copyBytes } from "../../base/copy-bytes.ts";
+import { LARGE_RESPONSE_CHUNK_BYTES } from "../limits.ts";
 import { BULK_BUFFER_BYTES } from "../output-buffers.ts";
 import {
   DEFAULT_MAX_FRAME_BYTES,
@@ -120,7 +121,11 @@ export class FrameWriter implements Flushable {
         output.freeBytes <
         FRAME_HEADER_BYTES + Math.min(sendableBytes, DEFAULT_MAX_FRAME_BYTES / 2)
       ) {
-        output.ensure(Math.min(FRAME_HEADER_BYTES + sendableBytes, BULK_BUFFER_BYTES));
+        // One buffer, and so one socket write, takes a whole chunk of a streamed response.
+        const dataBytes = Math.min(sendableBytes, LARGE_RESPONSE_CHUNK_BYTES);
+        output.ensure(
+          dataBytes + FRAME_HEADER_BYTES * Math.ceil(dataBytes / DEFAULT_MAX_FRAME_BYTES),
+        );
       }
       const length = Math.min(
         sendableBytes,

@@ -69,8 +69,16 @@ function flow(call: UnaryCall, bytes: Uint8Array, start: number): void {
   call.sendFrom?.(sizeBytes, new CountingSource(sizeBytes, 100 * bytes[start + 2]! + 1));
 }
 
+/** Streams more than a socket's buffers can hold. */
+function flood(call: UnaryCall): void {
+  call.sendFrom?.(64 << 20, new CountingSource(64 << 20, 1001));
+}
+
 function newServer(): TestServer {
-  const methods = new Map([["/test.T/Flow", { kind: "unary" as const, handle: flow }]]);
+  const methods = new Map([
+    ["/test.T/Flow", { kind: "unary" as const, handle: flow }],
+    ["/test.T/Flood", { kind: "unary" as const, handle: flood }],
+  ]);
   return new TestServer({ methods });
 }
 
@@ -138,7 +146,7 @@ test("clients that do not read hold one small chunk each and delay no other clie
     client.send(client.windowUpdate(0, 1 << 24));
     client.socket.pause();
     for (let id = 1; id < 80; id += 2) {
-      client.call(id, "/test.T/Flow", Buffer.from([255, 255, 10]));
+      client.call(id, "/test.T/Flood", Buffer.alloc(0));
     }
     return client;
   });
@@ -148,12 +156,12 @@ test("clients that do not read hold one small chunk each and delay no other clie
   reader.call(1, "/test.T/Flow", Buffer.from([255, 255, 10]));
   const { body } = await reader.response(1);
   assert.equal(body.length, 255 * 1024 + 255 * 256 + 5);
-  const perClientBytes = LARGE_RESPONSE_CHUNK_BYTES / 2;
+  const perClientBytes = LARGE_RESPONSE_CHUNK_BYTES / 4;
   // A sweep charges each socket's backlog to the budget.
   server.clock.advance(TICK_MS * TICKS_PER_SWEEP);
   const { usedBytes, longLivedBytes } = server.server.budget;
   const heldBytes = usedBytes - longLivedBytes;
-  assert.ok(heldBytes <= 21 * perClientBytes + 2 * LARGE_RESPONSE_CHUNK_BYTES, `${heldBytes}`);
+  assert.ok(heldBytes <= 21 * perClientBytes + LARGE_RESPONSE_CHUNK_BYTES, `${heldBytes}`);
   for (const client of [...stuck, reader]) client.destroy();
   await server.until(() => server.server.connectionCount === 0);
   assert.equal(CountingSource.open, 0);
@@ -239,6 +247,9 @@ class SlowConnection {
 
   acceptAll(): void {
     this.writableLength = 0;
+    // Like a socket, which emits "drain" before it calls back.
+    this.output.onDrain();
+    this.sender.pump();
     for (const callback of this.#callbacks.splice(0)) callback();
   }
 
@@ -285,7 +296,7 @@ test("large responses get more time per iteration if other work takes long", () 
     connection.clock.runImmediates();
     return progress.chunkCount - before;
   };
-  assert.deepEqual([0, 0.1, 4, 100].map(chunksAfter), [2, 2, 16, 32]);
+  assert.deepEqual([0, 0.1, 4, 100].map(chunksAfter), [1, 1, 16, 16]);
 });
 
 test("a chunk never overtakes the queued rest of the previous one", () => {

@@ -21,7 +21,6 @@ import { stallMeter } from "../../io/stall-meter.ts";
 import type { LimitReports } from "../limit-reports.ts";
 import {
   LARGE_RESPONSE_BACKLOG_BYTES,
-  LARGE_RESPONSE_BATCH_BYTES,
   LARGE_RESPONSE_CHUNK_BYTES,
   LARGE_RESPONSE_STALL_MS,
   MAX_FULL_CHUNK_RESPONSES,
@@ -30,7 +29,9 @@ import { ErrorCode } from "./frames.ts";
 import type { Http2Stream } from "./stream.ts";
 
 /** Limits a batch to about `MAX_SLICE_MS` of work, even if the clock does not advance. */
-const MAX_BATCH_BYTES = 16 * LARGE_RESPONSE_BATCH_BYTES;
+const MAX_BATCH_BYTES = 16 * LARGE_RESPONSE_CHUNK_BYTES;
+/** The chunk size while many responses are in progress. */
+const SMALL_CHUNK_BYTES = LARGE_RESPONSE_CHUNK_BYTES / 8;
 
 /** The part of a connection's sender that the scheduler drives. */
 export interface ResponseFeeder {
@@ -67,7 +68,7 @@ export class ResponseScheduler {
 
   /**
    * True while few responses are in progress. Each then gets full-size chunks and may build up a
-   * backlog. Otherwise chunks have a quarter of the full size.
+   * backlog.
    */
   get #hasFewResponses(): boolean {
     return this.count <= MAX_FULL_CHUNK_RESPONSES;
@@ -117,15 +118,15 @@ export class ResponseScheduler {
     // client would then list again. So a batch may take as long as the rest of the iteration did.
     const shareEndMs = nowMs + (nowMs - this.#lastBatchEndMs);
     while (this.#queue.length > 0 && sentBytes < MAX_BATCH_BYTES) {
-      if (sentBytes >= LARGE_RESPONSE_BATCH_BYTES && nowMs >= shareEndMs) break;
-      const chunkBytes = LARGE_RESPONSE_CHUNK_BYTES / (this.#hasFewResponses ? 1 : 4);
+      if (sentBytes > LARGE_RESPONSE_CHUNK_BYTES / 2 && nowMs >= shareEndMs) break;
+      const chunkBytes = this.#hasFewResponses ? LARGE_RESPONSE_CHUNK_BYTES : SMALL_CHUNK_BYTES;
       const { feeder, stream } = this.#queue.shift();
       const bytes = feeder.sendChunk(stream, chunkBytes);
       if (bytes < 0) continue;
       nowMs = this.#clock.monotonicMs();
       if (this.#lastChunkMs.has(stream)) this.#lastChunkMs.set(stream, nowMs);
-      // Every chunk counts as at least a quarter-size chunk, which limits the chunks per batch.
-      sentBytes += Math.max(bytes, LARGE_RESPONSE_CHUNK_BYTES / 4);
+      // Every chunk counts as at least a small chunk, which limits the chunks per batch.
+      sentBytes += Math.max(bytes, SMALL_CHUNK_BYTES);
       if (nowMs >= untilMs) break;
     }
     this.#lastBatchEndMs = nowMs;
