@@ -39,6 +39,7 @@ import {
   sectionsText,
   sendGuardedWrites,
 } from "./bulk-keys.ts";
+import { checkOneCluster } from "./one-cluster.ts";
 import {
   type Keyspace,
   type RevertTarget,
@@ -68,6 +69,7 @@ async function runRevert(session: CtlSession, request: RevertRequest): Promise<v
   // Disable the client's failure log. The server is expected to reject some batches of writes,
   // which `Revert` then splits and retries, so the log would only be noise.
   const config = { ...(await session.config()), onFailure() {} };
+  await checkOneCluster(session);
   const client = await session.openClient(config, /* loggerName */ "");
   const kv = new CheckedKv(client);
   const leases = new Lease(client);

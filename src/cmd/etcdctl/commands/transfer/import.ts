@@ -24,6 +24,7 @@ import {
   sectionsText,
   sendGuardedWrites,
 } from "../admin/bulk-keys.ts";
+import { checkOneCluster } from "../admin/one-cluster.ts";
 import { parseExport } from "./export-format.ts";
 import { type FileSummary, Import, type ImportStore, importSections } from "./import-plan.ts";
 
@@ -111,6 +112,7 @@ async function* chunksOf(console: Console, path: string): AsyncGenerator<Uint8Ar
 async function openStore(session: CtlSession): Promise<ImportStore> {
   // Without the failure log, because the server is expected to reject batches that are too large.
   const config = { ...(await session.config()), onFailure() {} };
+  await checkOneCluster(session);
   const kv = new CheckedKv(await session.openClient(config, /* loggerName */ ""));
   async function read(keys: readonly Uint8Array[]): Promise<(KeyValue | undefined)[]> {
     try {
