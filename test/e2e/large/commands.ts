@@ -89,6 +89,7 @@ export const COMMAND_STEPS: readonly Step[] = [
         `etcdctl lease inspect | has /registry/pods/
         etcdctl history --prefix /registry/ | has to-revision
         etcdctl history --prefix / --deletes | has /events/
+        etcdctl history --prefix / --deleted-keys | has /events/
         etcdctl top | has 'WATCH LAG'`,
       ),
     ],
@@ -136,6 +137,9 @@ export const COMMAND_STEPS: readonly Step[] = [
         etcdctl user revoke-role reader reader
         etcdctl role delete reader
         etcdctl user delete reader
+        etcdctl auth export > access.yaml
+        has tenant-1 < access.yaml
+        etcdctl apply -f access.yaml --prune | has '^No changes'
         etcdctl auth disable
         etcdctl auth status | has false
         etcdctl auth enable`,
@@ -224,6 +228,11 @@ export const COMMAND_STEPS: readonly Step[] = [
         etcdutl backup restore /var/backups/etcd --to-revision $(cat reverted) --output restored.db
         expected=$(only n1 etcdctl endpoint hashkv --rev $(cat reverted) ${LONG} | cut -d' ' -f2)
         etcdutl hashkv restored.db | has "^$expected"
+        full=$(find /var/backups/etcd -name '*-t*.db*' | head -1)
+        earlier=$(sed -E 's/[0-9]{8}T/20200101T/; s/-t[0-9a-f]+-i/-tabcdef012345-i/' <<< $full)
+        ln $full $earlier
+        etcdutl backup remove /var/backups/etcd --timeline abcdef012345 --yes
+        [ -e $full ] && [ ! -e $earlier ] || false
         rm -r restored.db /var/backups/etcd/*`,
       ),
     ],
