@@ -11,7 +11,7 @@ const LEASE = -0x4c454153455f4944n;
 
 /** Returns a cluster whose stopped follower needs a snapshot with history and a leased key. */
 function withLaggard(): { cluster: TestCluster; laggard: number } {
-  overrideLimits({ MAX_INDEX_ROWS: 7 });
+  overrideLimits({ MAX_LISTED_ROWS: 7 });
   const options = { snapshotCount: 20, snapshotCatchupEntries: 5, keysPerStep: 3 };
   const cluster = TestCluster.started({ size: 3, options });
   const leader = cluster.leader!;

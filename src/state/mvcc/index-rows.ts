@@ -10,7 +10,7 @@ import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
 import type { RestoredRecord } from "./key-index.ts";
 
 /** The worker sends its rows at either size. The main thread adds that many in about 10 ms. */
-const MAX_INDEX_ROWS = 8192;
+const MAX_LISTED_ROWS = 8192;
 const MAX_ROW_KEY_BYTES = 1 << 20;
 /** @fixed Part of the rows' layout. */
 const FIELDS_PER_ROW = 8;
@@ -75,8 +75,8 @@ export const indexRowsJob: BulkJob<{ readonly meta: Meta }, Verified, IndexRows>
 
 class IndexRowsBuilder {
   readonly #view = new KeyValueView();
-  #fields = new Float64Array(MAX_INDEX_ROWS * FIELDS_PER_ROW);
-  #leases = new BigInt64Array(MAX_INDEX_ROWS);
+  #fields = new Float64Array(MAX_LISTED_ROWS * FIELDS_PER_ROW);
+  #leases = new BigInt64Array(MAX_LISTED_ROWS);
   readonly #keys = new ByteBuffer();
   #count = 0;
 
@@ -85,7 +85,7 @@ class IndexRowsBuilder {
   }
 
   get isFull(): boolean {
-    return this.#count >= MAX_INDEX_ROWS || this.#keys.length >= MAX_ROW_KEY_BYTES;
+    return this.#count >= MAX_LISTED_ROWS || this.#keys.length >= MAX_ROW_KEY_BYTES;
   }
 
   readonly add: RecordObserver = (main, sub, bytes, start, end, tombstone, checksum) => {

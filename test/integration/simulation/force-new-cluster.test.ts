@@ -110,16 +110,16 @@ test("a member that was killed while installing its first snapshot can force a n
     assert.ok(cluster.awaitResponses());
     join(cluster, /* isLearner */ false);
     const joined = cluster.member(2);
-    // Indexing the keys takes a quarter of a second.
+    // The installation takes a few event-loop iterations.
     cluster.world.machine(2n).clock.loopIterationMs = 10;
     assert.ok(cluster.until(() => cluster.snapshotsOf(joined).length > 0));
-    cluster.world.runFor(seed * 20);
+    cluster.world.runFor(seed * 5);
     if (joined.status.revision < 200) interruptedCount++;
     cluster.kill(1);
     cluster.kill(2);
     await assertContinuesAlone(cluster, 2);
   }
-  assert.ok(interruptedCount > 3);
+  assert.ok(interruptedCount > 3, `${interruptedCount} installations were interrupted`);
 });
 
 test("a surviving learner becomes the voter of the new cluster", async () => {
