@@ -120,8 +120,8 @@ async function exchange<Type extends keyof DnsRecords>(
 }
 
 interface TransportHooks {
-  onMessage(message: Buffer): void;
-  onError(error: Error): void;
+  readonly onMessage: (message: Buffer) => void;
+  readonly onError: (error: Error) => void;
 }
 
 /** Sends a request, and returns the function that closes its socket. */
