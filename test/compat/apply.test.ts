@@ -7,6 +7,7 @@ import { etcdBinary } from "../../tools/stock.ts";
 import { AccessCluster, CHEAP_BCRYPT } from "../support/access-cluster.ts";
 import { MemberProcess } from "../support/member-process.ts";
 import { freePorts } from "../support/ports.ts";
+import { IS_FULL, variants } from "../support/scale.ts";
 import { temporaryDirectory } from "../support/temporary-directory.ts";
 import { type Flavor, withCluster } from "./cluster/mixed-cluster.ts";
 
@@ -15,7 +16,7 @@ const USERS = "users:\n  root: { password-env: secret-root, roles: [root] }\n";
 const ENABLED = `authentication: true\n${USERS}`;
 const QUOTA = "quotas: [{ prefix: /a/, keys: 1 }]\n";
 
-for (const release of ["3.4", "3.5.1", "3.5", "3.6", "3.7"] as const) {
+for (const release of variants(["3.7", "3.6", "3.5", "3.5.1", "3.4"] as const, 2)) {
   test(`apply works with etcd ${release}`, async (t) => {
     const [program, dataDir] = [etcdBinary(release), join(directory, release)];
     const member = await MemberProcess.start(program, dataDir, await freePorts(), [CHEAP_BCRYPT]);
@@ -56,7 +57,7 @@ function throughEachMember(
   });
 }
 
-for (const release of ["3.5", "3.6"] as const) {
+for (const release of variants(["3.6", "3.5"] as const, 1)) {
   test(`apply does not enable authentication while Quorate is mixed with etcd ${release}`, () =>
     throughEachMember([release, "ours"], async (cluster) => {
       const { code, err, writes } = await cluster.apply(ENABLED + QUOTA);
@@ -67,12 +68,16 @@ for (const release of ["3.5", "3.6"] as const) {
     }));
 }
 
-test("apply crashes no member and sets no password while etcd 3.4 is mixed with a later release", () =>
-  throughEachMember(["3.4", "3.5"], async (cluster) => {
-    assert.match((await cluster.apply(USERS)).err, /cannot store the passwords/);
-    assert.match((await cluster.etcdctl(["auth", "can", "a", "put", "k"])).out, /not enabled/);
-    assert.equal((await cluster.apply("roles: { app: [] }")).code, 0);
-  }));
+test(
+  "apply crashes no member and sets no password while etcd 3.4 is mixed with a later release",
+  { skip: !IS_FULL },
+  () =>
+    throughEachMember(["3.4", "3.5"], async (cluster) => {
+      assert.match((await cluster.apply(USERS)).err, /cannot store the passwords/);
+      assert.match((await cluster.etcdctl(["auth", "can", "a", "put", "k"])).out, /not enabled/);
+      assert.equal((await cluster.apply("roles: { app: [] }")).code, 0);
+    }),
+);
 
 test("apply works in a cluster of Quorate and etcd 3.7", () =>
   withCluster(directory, ["ours", "3.7", "ours"], [CHEAP_BCRYPT], async (members) => {

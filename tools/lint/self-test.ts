@@ -121,7 +121,7 @@ test("Biome rules", (t) => {
 const IMPORT_CASES: readonly (readonly [from: string, specifier: string, rule?: string])[] = [
   ["wire/ok.ts", "../base/b.ts"],
   ["raft/ok.test.ts", "../../test/b.ts"],
-  ["daemon/ok.ts", "yaml"],
+  ["cli/ok.ts", "yaml"],
   ["base/up.ts", "../cmd/b.ts", "layer-base"],
   ["wire/other.ts", "../other/b.ts", "layer-wire"],
   ["raft/io.ts", "../io/b.ts", "restricted-raft"],
