@@ -21,10 +21,8 @@ export async function checkOneCluster(session: CtlSession): Promise<void> {
     );
     if (header?.clusterId) ids.set(endpoint, header.clusterId);
   };
-  let timer: NodeJS.Timeout | undefined;
-  const timeout = new Promise((resolve) => (timer = setTimeout(resolve, PROBE_TIMEOUT_MS)));
-  await Promise.race([Promise.allSettled(endpoints.map(probe)), timeout]);
-  clearTimeout(timer);
+  const settled = Promise.allSettled(endpoints.map(probe));
+  await Promise.race([settled, session.deps.sleep(PROBE_TIMEOUT_MS)]);
   if (new Set(ids.values()).size < 2) return;
   const list = [...ids].map(([endpoint, id]) => `${printable(endpoint)}: ${id.toString(16)}`);
   throw new Exit(
