@@ -1,5 +1,5 @@
 // Describes part of an array to a system call. Passing koffi only numbers, and asking it for an
-// array's address only once, halves the cost of a small read.
+// array's address only once, saves a native call for each small read.
 
 import { endianness } from "node:os";
 import { addressOf } from "./libc.ts";

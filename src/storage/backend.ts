@@ -466,8 +466,9 @@ export class Backend {
 
   /**
    * Commits, then pins the resulting state (protects its pages from reuse) and verifies it, so that
-   * a snapshot never spreads corruption, unless its recipient does that. The caller must close the
-   * result. If the backend is frozen before the commit, the task waits until it is canceled.
+   * a snapshot never spreads corruption. `isVerifiedByRecipient` skips the verification. The caller
+   * must close the result. If the backend is frozen before the commit, the task waits until it is
+   * canceled.
    * @throws CorruptionError or an I/O error
    */
   *openSnapshot(options?: { readonly isVerifiedByRecipient: boolean }): Task<BackendSnapshot> {
