@@ -88,12 +88,13 @@ test("closing completes in-flight writes and releases locks and registrations", 
 
 test("a lock stays held while its callback is still running after close", async () => {
   const etcd = await connect(cluster.endpoints);
-  let finishWork = (): void => {};
+  let finishWork: (() => void) | undefined;
   const work = etcd.lock("going/on", () => new Promise<void>((resolve) => (finishWork = resolve)));
-  await until(async () => (await observer.count("going/")) === 1);
+  // The key exists before the callback starts, and closing in between would cancel the attempt.
+  await until(() => finishWork !== undefined);
   await etcd.close();
   assert.equal(await observer.tryLock("going/on"), undefined);
-  finishWork();
+  finishWork!();
   await assert.rejects(work, { code: "LockLost" });
   assert.equal(
     await observer.count("going/"),
