@@ -4,6 +4,7 @@ import {
   cpuLimitCores,
   findLimitFiles,
   findSocketStatsFile,
+  keepingLastContent,
   lowestLimit,
   mappableBytes,
   socketMemoryBytes,
@@ -113,4 +114,11 @@ test("mappings are limited by RLIMIT_DATA, and by the commit limit only if it is
   assert.equal(mappableKib("", "1024000"), 400);
   assert.equal(mappableKib("2\n", "1024000"), 300 - 50 - 8);
   assert.equal(mappableKib("2\n", "unlimited", 2000), 0);
+});
+
+test("a limit stays in force while its file cannot be read", () => {
+  const contents = ["256\n", "", "max\n", ""];
+  const read = keepingLastContent(() => contents.shift()!);
+  const limits = Array.from({ length: 4 }, () => lowestLimit(["/cg/memory.max"], read));
+  assert.deepEqual(limits, [256, 256, Infinity, Infinity]);
 });

@@ -28,6 +28,20 @@ interface MemoryLimits {
 }
 
 let latestLimits: MemoryLimits | undefined;
+const readLimitFile = keepingLastContent(readOrEmpty);
+
+/**
+ * Returns a reader that repeats a file's previous content if a read fails. A process that has run
+ * out of file descriptors still has its limits.
+ */
+export function keepingLastContent(read: ReadText): ReadText {
+  const contents = new Map<string, string>();
+  return (path) => {
+    const content = read(path) || (contents.get(path) ?? "");
+    contents.set(path, content);
+    return content;
+  };
+}
 
 function memoryLimits(): MemoryLimits {
   const nowMs = monotonicMs();
@@ -37,9 +51,9 @@ function memoryLimits(): MemoryLimits {
   latestLimits = {
     readAtMs: nowMs,
     files,
-    limitBytes: Math.min(totalmem(), lowestLimit(files, readOrEmpty)),
-    isMappingLimited: Number.isFinite(mappableBytes()),
-    socketStatsFile: findSocketStatsFile(files, readOrEmpty),
+    limitBytes: Math.min(totalmem(), lowestLimit(files, readLimitFile)),
+    isMappingLimited: Number.isFinite(mappableBytes(readLimitFile)),
+    socketStatsFile: findSocketStatsFile(files, readLimitFile),
   };
   return latestLimits;
 }
@@ -50,9 +64,9 @@ function memoryLimits(): MemoryLimits {
  */
 export function memoryLimitBytes(): number {
   const { limitBytes, isMappingLimited } = memoryLimits();
-  const leftBytes = isMappingLimited ? mappableBytes() : limitBytes;
+  const leftBytes = isMappingLimited ? mappableBytes(readLimitFile) : limitBytes;
   if (leftBytes >= limitBytes) return limitBytes;
-  return Math.min(limitBytes, sizeField(readOrEmpty("/proc/self/status"), "RssAnon") + leftBytes);
+  return Math.min(limitBytes, sizeField(readLimitFile("/proc/self/status"), "RssAnon") + leftBytes);
 }
 
 /**
