@@ -2,9 +2,9 @@
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
-import { writeFileSync } from "node:fs";
+import { mkdtempSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { test } from "node:test";
+import { type TestContext, test } from "node:test";
 import { ROOT } from "../../../tools/paths.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
@@ -17,13 +17,18 @@ function etcdctl(endpoints: string, command: string) {
   return spawnSync(join(ROOT, "bin/etcdctl"), args, { cwd, encoding: "utf8" });
 }
 
-test("endpoints of two clusters are rejected, and an endpoint that is down is not", async (t) => {
-  const endpoints: string[] = [];
-  for (const name of ["a", "b"]) {
-    const member = await MemberProcess.start(OUR_ETCD, join(cwd, name), await freePorts());
+async function startTwoClusters(t: TestContext): Promise<[MemberProcess, MemberProcess]> {
+  const start = async (): Promise<MemberProcess> => {
+    const dataDir = mkdtempSync(join(cwd, "member-"));
+    const member = await MemberProcess.start(OUR_ETCD, join(dataDir, "data"), await freePorts());
     t.after(() => member.stop());
-    endpoints.push(member.endpoint);
-  }
+    return member;
+  };
+  return [await start(), await start()];
+}
+
+test("endpoints of two clusters are rejected, and an endpoint that is down is not", async (t) => {
+  const endpoints = (await startTwoClusters(t)).map(({ endpoint }) => endpoint);
   writeFileSync(join(cwd, "access.yaml"), "roles: { a: [], b: [], c: [] }\n");
   assert.equal(etcdctl(endpoints[0]!, "put /a 1").status, 0);
   writeFileSync(join(cwd, "keys.jsonl"), etcdctl(endpoints[0]!, "export /").stdout);
@@ -41,4 +46,17 @@ test("endpoints of two clusters are rejected, and an endpoint that is down is no
   }
   for (const endpoint of endpoints) assert.equal(etcdctl(endpoint, "role list").stdout, "");
   assert.equal(etcdctl(`${endpoints[0]},127.0.0.1:1`, "apply -f access.yaml --yes").status, 0);
+});
+
+test("an endpoint that has not reported its cluster is not used, even if it recovers", async (t) => {
+  const [own, other] = await startTwoClusters(t);
+  writeFileSync(join(cwd, "access.yaml"), "roles: { a: [], b: [], c: [] }\n");
+  other.child.kill("SIGSTOP");
+  const endpoints = `${own.endpoint},${other.endpoint}`;
+  const { status, stderr } = etcdctl(endpoints, "apply -f access.yaml --yes --debug");
+  other.child.kill("SIGCONT");
+  assert.equal(status, 0, stderr);
+  const dials = ({ endpoint }: MemberProcess): number =>
+    stderr.split("\n").filter((line) => line.includes(endpoint) && /connecting/i.test(line)).length;
+  assert.deepEqual([dials(own), dials(other)], [2, 1], "only the probe dials the other cluster");
 });

@@ -132,6 +132,11 @@ export class CtlSession {
     return this.#config;
   }
 
+  /** Makes the clients that are opened from now on use only these of --endpoints. */
+  restrictEndpoints(endpoints: readonly string[]): void {
+    this.#config = this.config().then((config) => ({ ...config, endpoints }));
+  }
+
   /**
    * Opens a client for the cluster at --endpoints. `config` may name other URLs, such as those that
    * the members advertise. @throws Exit, PlaintextRefusal

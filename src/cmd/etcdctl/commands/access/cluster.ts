@@ -15,7 +15,7 @@ import type { CtlSession } from "../../session/ctl-session.ts";
 import { type AuthStatus, readAuthStatus } from "../admin/auth-status.ts";
 import { prefixRange } from "../admin/bulk-keys.ts";
 import { codeOf } from "../admin/endpoints.ts";
-import { checkOneCluster } from "../admin/one-cluster.ts";
+import { useOneCluster } from "../admin/one-cluster.ts";
 import { runAsRoot } from "../admin/root-access.ts";
 import { ACCESS_KINDS, type AccessState, permissionsOf } from "./model.ts";
 
@@ -50,7 +50,7 @@ export async function withClient<Result>(
   { command, ...overrides }: { command: string } & Pick<ClientOptions, "password">,
   run: (client: CallEngine) => Promise<Result>,
 ): Promise<Result> {
-  await checkOneCluster(session);
+  await useOneCluster(session);
   const failures = new Map<string, string>();
   const onState: ClientOptions["onState"] = ({ text }, state, reason) => {
     if (state === "ready") failures.delete(text);

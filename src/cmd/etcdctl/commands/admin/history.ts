@@ -38,7 +38,7 @@ import { codeOf, endpointClients, isOnlyEtcd, queryAny } from "./endpoints.ts";
 import { chooseEtcdMember, isSnapshotSafe } from "./etcd-member.ts";
 import type { EtcdSnapshot } from "./etcd-snapshot.ts";
 import { keyText } from "./maintenance.ts";
-import { checkOneCluster } from "./one-cluster.ts";
+import { useOneCluster } from "./one-cluster.ts";
 import { missingHistoryText, showDeletedKeys, showPrefixHistory } from "./prefix-history.ts";
 import { approximateTimeText } from "./time-text.ts";
 
@@ -151,9 +151,9 @@ function historyIn(snapshot: EtcdSnapshot, key: Uint8Array, bounds: Bounds): Pro
 
 async function liveHistory(session: CtlSession, key: Uint8Array, bounds: Bounds): Promise<View> {
   const { callOptions } = session;
+  await useOneCluster(session);
   // Reaching the compaction revision is expected, so the failed read is not logged.
   const config = { ...(await session.config()), onFailure() {} };
-  await checkOneCluster(session);
   const engine = await session.openClient(config, "etcd-client");
   const read = (revision: number) => new CheckedKv(engine).range({ key, revision }, callOptions);
   const query = await stickyQuery(session);

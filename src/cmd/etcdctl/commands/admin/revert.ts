@@ -39,7 +39,7 @@ import {
   sectionsText,
   sendGuardedWrites,
 } from "./bulk-keys.ts";
-import { checkOneCluster } from "./one-cluster.ts";
+import { useOneCluster } from "./one-cluster.ts";
 import {
   type Keyspace,
   type RevertTarget,
@@ -66,10 +66,10 @@ async function runRevert(session: CtlSession, request: RevertRequest): Promise<v
   const { prefix, namespace } = request;
   const { callOptions } = session;
   if ("unixMs" in request.point) printText(session, request.point.explanation);
+  await useOneCluster(session);
   // Disable the client's failure log. The server is expected to reject some batches of writes,
   // which `Revert` then splits and retries, so the log would only be noise.
   const config = { ...(await session.config()), onFailure() {} };
-  await checkOneCluster(session);
   const client = await session.openClient(config, /* loggerName */ "");
   const kv = new CheckedKv(client);
   const leases = new Lease(client);

@@ -16,7 +16,7 @@ import { render, type View } from "../../../common/printers.ts";
 import { ProgressLine } from "../../../common/progress-line.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
 import { prefixRange, readInChunks } from "../admin/bulk-keys.ts";
-import { checkOneCluster } from "../admin/one-cluster.ts";
+import { useOneCluster } from "../admin/one-cluster.ts";
 import { endLine, headerLine, keyLines } from "./export-format.ts";
 
 interface ExportRequest {
@@ -43,9 +43,9 @@ interface KeyChunk {
 }
 
 async function readCluster(session: CtlSession, range: RangeChecksumRequest): Promise<KeySource> {
+  await useOneCluster(session);
   // Without the failure log, because etcd before 3.7 is expected to reject the streamed read.
   const config = { ...(await session.config()), onFailure() {} };
-  await checkOneCluster(session);
   const kv = new CheckedKv(await session.openClient(config, /* loggerName */ ""));
   const { header, count } = await kv.range(
     { ...range, countOnly: true },

@@ -24,7 +24,7 @@ import {
   sectionsText,
   sendGuardedWrites,
 } from "../admin/bulk-keys.ts";
-import { checkOneCluster } from "../admin/one-cluster.ts";
+import { useOneCluster } from "../admin/one-cluster.ts";
 import { parseExport } from "./export-format.ts";
 import { type FileSummary, Import, type ImportStore, importSections } from "./import-plan.ts";
 
@@ -110,9 +110,9 @@ async function* chunksOf(console: Console, path: string): AsyncGenerator<Uint8Ar
 }
 
 async function openStore(session: CtlSession): Promise<ImportStore> {
+  await useOneCluster(session);
   // Without the failure log, because the server is expected to reject batches that are too large.
   const config = { ...(await session.config()), onFailure() {} };
-  await checkOneCluster(session);
   const kv = new CheckedKv(await session.openClient(config, /* loggerName */ ""));
   async function read(keys: readonly Uint8Array[]): Promise<(KeyValue | undefined)[]> {
     try {
