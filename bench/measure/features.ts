@@ -152,7 +152,7 @@ async function measureDataset(
       return feature.command(contexts[kind]);
     };
     if ("run" in feature) await run("quorate", WARM_UP_MS[size > dataset.size ? "large" : "small"]);
-    results.push(await alternate(rounds, run));
+    results.push(await alternate(rounds * (feature.roundsFactor ?? 1), run));
   }
   if (size === dataset.size) return results;
   for (const cleanup of cleanups) await cleanup?.();

@@ -16,6 +16,8 @@ interface CommonFeature {
   readonly name: string;
   /** True if etcd has nothing comparable, so that only the growth is checked. */
   readonly isQuorateOnly?: boolean;
+  /** Multiplies the rounds, for a feature whose ratio is close to its target. */
+  readonly roundsFactor?: number;
   /** Runs before each repetition, and is not timed. */
   readonly prepare?: (context: Context) => Promise<unknown>;
 }

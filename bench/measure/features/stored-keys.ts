@@ -43,7 +43,7 @@ function call(name: string, path: string, body: Uint8Array = NOTHING): ServerFea
 
 /** These also run through both proxies. */
 const READS: readonly ServerFeature[] = [
-  range("List N keys", {}),
+  { ...range("List N keys", {}), roundsFactor: 2 },
   {
     via: "gRPC",
     name: "Get N/10 of N keys, one by one",
@@ -89,8 +89,8 @@ const GRPC: readonly ServerFeature[] = [
       assert.ok((await client.kv.txn({ compare })).succeeded);
     },
   },
-  call("HashKV of N keys", Paths.Maintenance.HashKV),
-  call("Hash of N keys", Paths.Maintenance.Hash),
+  { ...call("HashKV of N keys", Paths.Maintenance.HashKV), roundsFactor: 2 },
+  { ...call("Hash of N keys", Paths.Maintenance.Hash), roundsFactor: 2 },
   call("Snapshot of N keys", Paths.Maintenance.Snapshot),
   {
     via: "gRPC",
