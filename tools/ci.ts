@@ -72,7 +72,7 @@ async function runCpuBoundJobs(): Promise<void> {
   if (!isSelected("static")) return;
   await Promise.all([
     background("lint", "npm run lint"),
-    // The seeds that have found bugs run in addition to this count.
+    // Some seeds that have found bugs run in addition to this count.
     background("simulator", `${WITH_EMBEDDED_NODE} npm run sim -- --seeds 1`),
   ]);
 }

@@ -41,10 +41,11 @@ const NIGHTLY_JOBS: readonly Job[] = [
   { name: "unit-full", command: `${FULL_TEST} --tier unit` },
   { name: "integration-full", command: `${FULL_TEST} --tier integration` },
   { name: "compat-full", command: `${FULL_TEST} --tier compat` },
-  // `.ci/run` has the seeds that have found bugs.
+  // The seeds that have found bugs run in addition to this count.
+  { name: "simulator-kept", command: `QUORATE_TEST_FULL=1 ${SIM} --seeds 1 --jobs 2 --quiet` },
   {
     name: "simulator",
-    command: `${SIM} --from $QUORATE_TEST_SEED --seeds 200 --jobs 2 --quiet --coverage`,
+    command: `${SIM} --from $QUORATE_TEST_SEED --seeds 175 --jobs 2 --quiet --coverage`,
   },
   {
     name: "parity",

@@ -11,6 +11,7 @@ import { restartAsEtcd } from "../../../test/simulation/roles.ts";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { setLimits } from "../../../test/support/limits.ts";
+import { variants } from "../../../test/support/scale.ts";
 import { PeerError } from "../../io/peer-error.ts";
 import { Records } from "../../storage/local-record-table.ts";
 import { MIN_RESERVE_BYTES } from "../../storage/store.ts";
@@ -364,11 +365,13 @@ test("a retention is cut short only when the disks of a majority are about to ru
   assert.deepEqual([cluster.failures, cluster.running.length], [[], 3]);
 });
 
-for (const [liveRatio, valueBytes] of [
+const RUNAWAY_LOADS = [
   [0.19, 10_000],
-  [0.45, 1000],
   [0.45, 10_000],
-] as const) {
+  [0.45, 1000],
+] as const;
+
+for (const [liveRatio, valueBytes] of variants(RUNAWAY_LOADS, 2)) {
   test(`etcd's quota alert stays silent under a runaway writer (${liveRatio} live, ${valueBytes} bytes)`, () => {
     const quotaBytes = 4 * QUOTA_BYTES;
     const cluster = start(1, { quotaBackendBytes: quotaBytes });

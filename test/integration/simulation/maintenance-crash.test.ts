@@ -16,6 +16,7 @@ import { hashOf } from "../../model/hash-of.ts";
 import { PowerLoss } from "../../simulation/sim-disk.ts";
 import { TestCluster } from "../../simulation/test-cluster.ts";
 import type { SimWorld } from "../../simulation/world.ts";
+import { scaled } from "../../support/scale.ts";
 
 const TIMEOUT_MS = 60_000;
 const WRITES = 150;
@@ -137,7 +138,9 @@ for (const work of ["compaction", "defragmentation", "both", "startup"] as const
   test(`${work} can be interrupted at any disk call`, () => {
     const baseline = run(work, Infinity, "crash");
     assert.ok(baseline.calls > 12, `${baseline.calls} calls`);
-    for (let n = 1; n <= baseline.calls; n++) {
+    // A startup makes many more calls. An odd step still alternates between the two faults.
+    const step = work === "startup" ? scaled(7, 1) : 1;
+    for (let n = 1; n <= baseline.calls; n += step) {
       const { summary: found } = run(work, n, n % 2 === 0 ? "crash" : "kill");
       assert.equal(found, baseline.summary, `interrupted at call ${n}`);
     }

@@ -1,3 +1,7 @@
+// Injects bugs, to show that the simulation of watches can fail.
+
+// @nightly because some bugs need many seeds.
+
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { mutants } from "../../simulation/watch/mutants.ts";

@@ -5,6 +5,7 @@
 import { randomInt } from "node:crypto";
 import { availableParallelism } from "node:os";
 import { parseArgs } from "node:util";
+import { variants } from "../../support/scale.ts";
 import { automationMutants } from "../mutants/automation-mutants.ts";
 import { findDetectingSeed } from "../mutants/detect.ts";
 import { mutants } from "../mutants/mutants.ts";
@@ -27,13 +28,14 @@ const USAGE = `Usage:
   npm run sim -- --mutants [--from 1] [--seeds 1000] [--only NAME]`;
 
 const DEFAULT_SEEDS = 40;
-/** These have found bugs, so they run with the default seeds. */
+/** These have found bugs, so they run with the default seeds: all in a full run, and else some. */
 const KEPT_SEEDS = [
   5007, 5327, 5434, 5560, 5972, 710162, 730226, 739022, 740797, 742738, 750047, 125634023,
   133961680, 133961912, 168763969, 212568474, 264678808, 264680443, 323795741, 323796210, 378591975,
   411898689, 411898706, 427999733, 452408966, 490159623, 560783267, 816045090, 816045649, 816046117,
   869960129, 870556296, 870556374,
 ];
+const QUICK_KEPT_SEEDS = 10;
 /** The number of seeds between progress reports. */
 const SEEDS_PER_LINE = 100;
 
@@ -115,7 +117,8 @@ async function runSeeds(): Promise<void> {
   const endMs = performance.now() + 60_000 * Number(minutes ?? Infinity);
   const stats = new RunStats();
   let next = from;
-  const kept = hasBudget || values.from !== undefined ? [] : [...KEPT_SEEDS];
+  const isDefault = !hasBudget && values.from === undefined;
+  const kept = isDefault ? [...variants(KEPT_SEEDS, QUICK_KEPT_SEEDS)] : [];
   await runSeedsInWorkers({
     jobs,
     overrides: parseOverrides(),
