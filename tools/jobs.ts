@@ -67,14 +67,16 @@ export class JobRunner {
 
   /**
    * Adopts the job's last result for the current src/ and packages/, and returns false if there is
-   * none. A failure is adopted too, because a job that passes only on a retry has failed.
+   * none. A failure is adopted too, because a job that passes only on a retry has failed. If
+   * `seed` is given, a result with another seed does not count.
    */
-  resume({ name }: Job): boolean {
+  resume({ name }: Job, seed: string | undefined): boolean {
     if (this.#source === undefined || !existsSync(this.#recordPath)) return false;
     const result = readFileSync(this.#recordPath, "utf8")
       .trim()
       .split("\n")
-      .map((line): JobResult & { source?: string } => JSON.parse(line))
+      .map((line): JobResult & { source?: string; seed?: string } => JSON.parse(line))
+      .filter((result) => seed === undefined || result.seed === seed)
       .findLast((result) => result.name === name && result.source === this.#source);
     if (result !== undefined) this.#results.push(result);
     return result !== undefined;

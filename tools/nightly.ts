@@ -33,7 +33,7 @@ const POSTGRESQL = { pg_ctlcluster: "postgresql" };
 /** These jobs test the packages, the image and the chart. */
 const ARTIFACT_JOBS = ["install", "portable", "deploy", "package"];
 /** The default of test/support/seed.ts. With it, a release does not depend on chance. */
-const FIXED_SEED = 1;
+const FIXED_SEED = "1";
 
 /** With these sizes, the set takes less than two hours on two cores. */
 const NIGHTLY_JOBS: readonly Job[] = [
@@ -228,11 +228,12 @@ async function runJobs(): Promise<void> {
   // The jobs would test missing or outdated binaries, and `--resume` would adopt their results.
   if (runner.hasFailed()) return runner.finish();
   const isNightly = jobs.every((job) => NIGHTLY_JOBS.includes(job));
-  process.env["QUORATE_TEST_SEED"] ??= `${isNightly ? randomInt(1_000_000_000) : FIXED_SEED}`;
+  const requiredSeed = process.env["QUORATE_TEST_SEED"] ?? (isNightly ? undefined : FIXED_SEED);
+  process.env["QUORATE_TEST_SEED"] = requiredSeed ?? `${randomInt(1_000_000_000)}`;
   console.log(`QUORATE_TEST_SEED=${process.env["QUORATE_TEST_SEED"]}`);
   const worker = async (): Promise<void> => {
     for (let job = jobs.shift(); job !== undefined; job = jobs.shift()) {
-      if (!options.resume || !runner.resume(job)) await runner.run(job);
+      if (!options.resume || !runner.resume(job, requiredSeed)) await runner.run(job);
     }
   };
   await Promise.all(Array.from({ length: parallel }, worker));
