@@ -13,6 +13,7 @@ const section = (name: string): RegExp =>
 const TABLES: Readonly<Record<string, readonly string[]>> = {
   "real-loads": ["idle", "kubernetes-mix"],
   objects: ["objects-single", "objects-cluster", "objects-latency"],
+  "large-database": ["large-database"],
   overload: ["overload"],
 };
 
