@@ -28,13 +28,14 @@ const USAGE = `Usage:
   npm run sim -- --mutants [--from 1] [--seeds 1000] [--only NAME]`;
 
 const DEFAULT_SEEDS = 40;
-/** These have found bugs, so they run with the default seeds: all in a full run, and else some. */
+/** These have found bugs, so they run with the default seeds. */
 const KEPT_SEEDS = [
   5007, 5327, 5434, 5560, 5972, 710162, 730226, 739022, 740797, 742738, 750047, 125634023,
   133961680, 133961912, 168763969, 212568474, 264678808, 264680443, 323795741, 323796210, 378591975,
   411898689, 411898706, 427999733, 452408966, 490159623, 560783267, 816045090, 816045649, 816046117,
   869960129, 870556296, 870556374,
 ];
+/** The number of kept seeds that run without QUORATE_TEST_FULL=1. */
 const QUICK_KEPT_SEEDS = 10;
 /** The number of seeds between progress reports. */
 const SEEDS_PER_LINE = 100;
