@@ -116,7 +116,6 @@ class LargeRun {
 
     const list = await loaded.timeList("paged Range");
     loaded.print(`list: ${round(list.seconds)} s`);
-    const joining = await this.#timeNewMember();
     const call = { timeoutMs: TIMEOUT_MS };
     const compaction = await this.#timeUnderPuts("compaction", () =>
       member.client.kv.compact({ revision, physical: true }, call),
@@ -124,6 +123,11 @@ class LargeRun {
     const defragmentation = await this.#timeUnderPuts("defragmentation", () =>
       member.client.maintenance.defragment(call),
     );
+    // Quorate moves pages within the file, so it is faster, but may reclaim less.
+    const defragmentedMegabytes = (await loaded.databaseBytes()) / 1e6;
+    // Deleting the new member's database can stall the disk for a second, even after a sync. That
+    // would decide the p99 latency of a short operation, so those come first.
+    const joining = await this.#timeNewMember();
     const save = [`--endpoints=${member.endpoint}`, "snapshot", "save", this.#backupPath];
     return {
       restartSeconds,
@@ -136,8 +140,7 @@ class LargeRun {
       compactionP99Ms: compaction.p99Ms,
       defragmentationSeconds: defragmentation.seconds,
       defragmentationP99Ms: defragmentation.p99Ms,
-      // Quorate moves pages within the file, so it is faster, but may reclaim less.
-      defragmentedMegabytes: (await loaded.databaseBytes()) / 1e6,
+      defragmentedMegabytes,
       saveSeconds: await this.#time("snapshot save", () => this.#runTool("etcdctl", save)),
     };
   }
