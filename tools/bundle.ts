@@ -30,12 +30,15 @@ const LAZY_MODULES: EntryPoints = {
 };
 
 /**
- * The release executable also leaves out the DNS library. The other builds do not, because a member
- * may first need it after an upgrade has replaced the files.
+ * The release executable also leaves out these libraries, because a member holds the compiled code
+ * of its whole bundle in memory. The other builds do not, because a member may first need one after
+ * an upgrade has replaced the files.
  */
 const EMBEDDED_LAZY_MODULES: EntryPoints = {
   ...LAZY_MODULES,
   "dns-message": "src/net/dns-message.ts",
+  "websocket-server": "src/net/gateway/websocket-server.ts",
+  yaml: "src/cli/yaml.ts",
 };
 
 /** The worker threads of the server, which looks for them next to its own bundle. */

@@ -87,7 +87,7 @@ const RESTRICTIONS: Readonly<Record<string, Restriction>> = {
 assert.ok(IS_RELEASE, "set QUORATE_PROGRAMS to the output of npm run release -- --programs");
 assert.equal(
   ON_DEMAND_BUNDLES.join(" ").replaceAll(".cjs", ""),
-  "backup-destination self-cert tracing dns-message backup-worker bulk-worker passwords",
+  "backup-destination self-cert tracing dns-message websocket-server yaml backup-worker bulk-worker passwords",
   "the scenario must use every bundle",
 );
 

@@ -1,8 +1,4 @@
 // WebSocket transport for the gateway, built on the `ws` package, which is loaded on first use.
-//
-// Extensions are disabled, because a compressed message could expand a thousandfold. The only
-// subprotocol is "Bearer", which carries the auth token because browsers cannot set headers on a
-// WebSocket request.
 
 import type { IncomingMessage } from "node:http";
 import type { Duplex } from "node:stream";
@@ -24,19 +20,6 @@ import {
   streamErrorJson,
 } from "./http-output.ts";
 
-/**
- * Limits one JSON message to four times the largest request, as for HTTP bodies.
- * @atLeast 4096 An ordinary request must fit.
- */
-const MAX_MESSAGE_BYTES: number = 8 * 1024 * 1024;
-/** Limits a message's fragments, because each has a fixed memory overhead. */
-const MAX_FRAGMENTS = 4096;
-/**
- * Limits how many socket reads one frame may span, because each buffered read has a fixed memory
- * overhead. A 2 MiB frame arrives in about 1,500 typical packets.
- */
-const MAX_READS_PER_FRAME = 4096;
-
 /** Bytes parsed per step, because one message may contain millions of JSON values. */
 const CHUNK_BYTES = 16 * 1024;
 
@@ -53,18 +36,7 @@ interface WebSocketSink {
 let serverPromise: Promise<WebSocketServer> | undefined;
 
 async function loadServer(): Promise<WebSocketServer> {
-  const { WebSocketServer } = await import("ws");
-  return new WebSocketServer({
-    noServer: true,
-    clientTracking: false,
-    perMessageDeflate: false,
-    // Yield between messages, because one socket read may contain 10,000 of them.
-    allowSynchronousEvents: false,
-    maxPayload: MAX_MESSAGE_BYTES,
-    maxFragments: MAX_FRAGMENTS,
-    maxBufferedChunks: MAX_READS_PER_FRAME,
-    handleProtocols: (protocols) => (protocols.has("Bearer") ? "Bearer" : false),
-  });
+  return (await import("./websocket-server.ts")).createWebSocketServer();
 }
 
 /** Completes the handshake as a task on `queue`, and calls `onAccepted` if it succeeds. */
