@@ -33,17 +33,23 @@ export const COMMAND_STEPS: readonly Step[] = [
     name: "recover-memory",
     kind: "offline",
     actions: [
-      // An idle member takes 280 MB for the fixture, and the page scan may take a tenth more.
+      // An idle member has 280 MB of private memory for the fixture, and a recovery must fit in
+      // that. VmHWM would add the executable's pages, which the kernel evicts as it sees fit.
       on(
         "n4",
         `cp -a "$dataDir" copy
         dd if=/dev/zero of=copy/member/snap/db bs=4k count=2 conv=notrunc
         etcdutl recover --data-dir copy --yes 2> copy/report &
-        while line=$(grep VmHWM /proc/$!/status); do peakKb=\${line//[^0-9]/}; sleep 0.1; done
+        peakKb=0
+        while line=$(grep RssAnon /proc/$!/status); do
+          kb=\${line//[^0-9]/}
+          peakKb=$((kb > peakKb ? kb : peakKb))
+          sleep 0.1
+        done
         wait $!
         has "No loss was found" < copy/report
         echo "peak: $peakKb kB" >&2
-        (( \${peakKb:?} < 308000 ))
+        (( 0 < peakKb && peakKb < 280000 ))
         rm -r copy`,
       ),
     ],
