@@ -82,6 +82,8 @@ async function useProxy(browser: Browser): Promise<void> {
     const page = await openPage(browser, proxy.endpoint);
     await navigate(page, keyRoute("k"));
     await see(page, "behind a proxy");
+    // The list loads separately, and can be outdated only if it has loaded.
+    await page.getByRole("link", { name: "k", exact: true }).first().waitFor();
     await member.kill();
     await pollUntil(page, /^UNKNOWN: m1 is not responding\..*(Outdated: last updated at.*){2}/s);
     assert.doesNotMatch(await mainText(page), /Bad Gateway/);
