@@ -40,6 +40,8 @@ class Site {
   backup: BackupOptions;
   /** The keys at each revision of its current history. */
   states = new Map<number, Keys>([[1, new Map()]]);
+  /** The files that were stored in its current history. A clone inherits them. */
+  storedPaths = new Set<string>();
   /** Infinity while it is stopped. */
   startedMs = Infinity;
 
@@ -115,11 +117,15 @@ class Fleet {
     for (const [path, writer] of this.#writers) {
       if (this.bucket.files.has(path)) continue;
       const couldObject = writer !== site && writer.startedMs < this.nowMs - 2 * CHECK_MS;
-      assert.ok(!couldObject, `another site has deleted ${path}`);
+      // If the writer's disks were wiped or reverted, its clone is all that remains of that history.
+      const isSuccessor = site.storedPaths.has(path) && !writer.storedPaths.has(path);
+      assert.ok(!couldObject || isSuccessor, `another site has deleted ${path}`);
       this.#writers.delete(path);
     }
     for (const path of this.bucket.files.keys()) {
-      if (!this.#writers.has(path)) this.#writers.set(path, site);
+      if (this.#writers.has(path)) continue;
+      this.#writers.set(path, site);
+      site.storedPaths.add(path);
     }
   }
 
@@ -138,6 +144,7 @@ class Fleet {
     site.cluster.world.runFor(this.nowMs);
     site.mount(original.images());
     site.states = new Map(original.states);
+    site.storedPaths = new Set(original.storedPaths);
     this.sites.push(site);
     return site;
   }
@@ -197,7 +204,7 @@ async function checkHistory(seed: number): Promise<void> {
   const size = seed % 4 === 0 ? 3 : 1;
   const fleet = new Fleet(seed, size, { ...BACKUP, isContinuous: seed % 3 > 0 });
   const pastStates: [number, Keys][] = [];
-  const snapshots = new Map<Site, { images: Images; states: Site["states"] }>();
+  const snapshots = new Map<Site, { images: Images } & Pick<Site, "states" | "storedPaths">>();
   const restart = (site: Site, change: () => void): void => {
     site.stop();
     change();
@@ -212,12 +219,22 @@ async function checkHistory(seed: number): Promise<void> {
     },
     (site) => site.stop(),
     (site) => restart(site, () => site.mount(site.images())),
-    (site) => void snapshots.set(site, { images: site.images(), states: new Map(site.states) }),
+    (site) =>
+      void snapshots.set(site, {
+        images: site.images(),
+        states: new Map(site.states),
+        storedPaths: new Set(site.storedPaths),
+      }),
     (site) => {
-      const { images = [], states = new Map([[1, new Map()]]) } = snapshots.get(site) ?? {};
+      const {
+        images = [],
+        states = new Map([[1, new Map()]]),
+        storedPaths = new Set<string>(),
+      } = snapshots.get(site) ?? {};
       snapshots.delete(site);
       restart(site, () => site.mount(images));
       site.states = states;
+      site.storedPaths = storedPaths;
     },
     (site) =>
       restart(
