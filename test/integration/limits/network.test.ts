@@ -9,13 +9,9 @@ import { request } from "node:https";
 import { join } from "node:path";
 import { json } from "node:stream/consumers";
 import { type TestContext, test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import { inspect } from "node:util";
 import { bytes, text } from "../../../src/client/rpc/bytes.ts";
 import { Client } from "../../../src/client/rpc/client.ts";
-import { dial } from "../../../src/client/rpc/dial.ts";
-import { commandTree } from "../../../src/cmd/etcdctl/root.ts";
-import { runEtcdctl } from "../../../src/cmd/etcdctl/run.ts";
 import { runEtcdutl } from "../../../src/cmd/etcdutl/root.ts";
 import { startEtcd } from "../../../src/embed/start-etcd.ts";
 import { NodeClock } from "../../../src/io/node-clock.ts";
@@ -25,6 +21,7 @@ import { EventType, type KeyValue } from "../../../src/wire/generated/messages/k
 import { SimRandom } from "../../simulation/sim-random.ts";
 import { MemoryConsole } from "../../support/fake-etcdctl.ts";
 import { type LimitValues, setLimits } from "../../support/limits.ts";
+import { runLive } from "../../support/live-etcdctl.ts";
 import { CertificateAuthority } from "../../support/net/authority.ts";
 import { IS_FULL, scaled } from "../../support/scale.ts";
 import { SEED } from "../../support/seed.ts";
@@ -280,18 +277,9 @@ async function readFromGateway(endpoint: string, ca: CertificateAuthority): Prom
 }
 
 async function etcdctl(words: readonly string[]): Promise<string> {
-  const console = new MemoryConsole();
-  const code = await runEtcdctl(commandTree(), words, {
-    console,
-    environment: {},
-    open: async (options) => dial(options),
-    sleep,
-    interrupted: () => new Promise(() => {}),
-    onStarted() {},
-    nowMs: () => performance.now(),
-  });
-  assert.equal(code, 0, `${words.join(" ")}: ${console.errors}`);
-  return console.output.toString();
+  const { code, out, err } = await runLive(words);
+  assert.equal(code, 0, `${words.join(" ")}: ${err}`);
+  return out;
 }
 
 async function etcdutl(...words: string[]): Promise<string> {
