@@ -49,7 +49,9 @@ const REAL_LIMITS: LimitValues = {
   "forwarding.ts:MAX_QUEUED": undefined,
   "passwords.ts:MAX_QUEUED_JOBS": undefined,
 };
-const OVERLOAD_ERRORS = /too many requests|request timed out|proposal dropped/;
+/** A full send queue drops heartbeats too, so an overload can cause an election. */
+const OVERLOAD_ERRORS =
+  /too many requests|request timed out|proposal dropped|no leader|leader changed/;
 /** Each of these steps waits for the real disk, so steps of a few bytes would take minutes. */
 const DISK_STEP_LIMITS: LimitValues = {
   "store.ts:TRUNCATE_STEP_BYTES": 4096,
@@ -109,7 +111,8 @@ async function overload(t: TestContext, seed: number): Promise<void> {
   t.diagnostic(`${failures.length} requests failed: ${[...new Set(failures)].join("; ")}`);
   for (const message of failures) assert.match(message, OVERLOAD_ERRORS);
   for (const { kv } of clients) {
-    await kv.put({ key: bytes("/after") });
+    // An election may still be in progress.
+    await kv.put({ key: bytes("/after") }, { idempotent: true });
     const stored = contentsOf((await kv.range(ALL)).kvs);
     for (const key of acknowledged) assert.ok(stored.has(key), `${key} is lost`);
   }
