@@ -45,6 +45,8 @@ export class JoinSimulation {
   readonly #intact: Set<Host>;
   /** Hosts that were wiped and whose old ID may still count toward the quorum. */
   readonly #wiped = new Set<Host>();
+  /** For each new voter's ID, a log index that is at or after its promotion. */
+  readonly #promotionIndexes = new Map<bigint, number>();
   /** The first cluster that has served clients. There must never be another. */
   #clusterId: bigint | undefined;
 
@@ -273,8 +275,14 @@ export class JoinSimulation {
   #recordReplacements(): void {
     const { hosts, proposedRemovals } = this.cluster.autoJoin;
     for (const host of hosts) {
-      if (![host, ...this.#intact].every((other) => other.seesAsVoter(host))) continue;
-      if (proposedRemovals.has(host.member!.id)) continue;
+      const voters = [host, ...this.#intact];
+      if (!voters.every((other) => other.seesAsVoter(host))) continue;
+      const { id, backend } = host.member!;
+      if (proposedRemovals.has(id)) continue;
+      // Raft does not sync the commit index, so a power cut can make a voter forget the promotion.
+      const index = this.#promotionIndexes.get(id) ?? backend.appliedIndex;
+      this.#promotionIndexes.set(id, index);
+      if (voters.some(({ member }) => member!.backend.durableAppliedIndex < index)) continue;
       this.#intact.add(host);
       if (this.#wiped.delete(host)) this.replacementCount++;
     }
