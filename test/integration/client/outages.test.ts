@@ -11,6 +11,7 @@ import { DIRECT_PUT, OUTAGES, OutageFixture } from "./outages.ts";
 const DEFAULT_TIMEOUT_FLAGS = ["--heartbeat-interval=100", "--election-timeout=1000"];
 /** The members' request timeout with these flags. */
 const REQUEST_TIMEOUT_MS = 7_000;
+const BASELINE_MS = 3_000;
 const FAULT_MS = 10_000;
 const RECOVERY_MS = 30_000;
 /** Two election timeouts. */
@@ -54,6 +55,11 @@ for (const outage of IS_FULL ? OUTAGES : []) {
     const fixture = await OutageFixture.start(DEFAULT_TIMEOUT_FLAGS);
     context.after(() => fixture.close());
     const { client, workloads } = fixture;
+    // After the failover, a workload still has to finish its step, which for a lock is several
+    // calls in a row. Measure how long that takes on this host.
+    for (const workload of workloads) workload.reset();
+    await sleep(BASELINE_MS);
+    const stepsMs = workloads.map(({ silentMs }) => silentMs);
     for (const workload of workloads) workload.reset();
     let reportedMs = Number.POSITIVE_INFINITY;
     const startMs = performance.now();
@@ -72,8 +78,9 @@ for (const outage of IS_FULL ? OUTAGES : []) {
     } else {
       // A slow election extends the limit.
       const electionMs = workloads.find(({ name }) => name === DIRECT_PUT)!.silentMs;
-      const limitMs = Math.max(SILENCE_MS, electionMs + AFTER_ELECTION_MS);
-      for (const { name, silentMs } of workloads) {
+      const failoverMs = Math.max(SILENCE_MS, electionMs + AFTER_ELECTION_MS);
+      for (const [index, { name, silentMs }] of workloads.entries()) {
+        const limitMs = failoverMs + stepsMs[index]!;
         assert.ok(silentMs <= limitMs, `${name} was silent for ${silentMs} of ${limitMs} ms`);
       }
     }
