@@ -117,7 +117,7 @@ class Fleet {
     for (const [path, writer] of this.#writers) {
       if (this.bucket.files.has(path)) continue;
       const couldObject = writer !== site && writer.startedMs < this.nowMs - 2 * CHECK_MS;
-      // If the writer's disks were wiped or reverted, its clone is all that remains of that history.
+      // A clone takes over the history that the writer has lost in a wipe or a revert.
       const isSuccessor = site.storedPaths.has(path) && !writer.storedPaths.has(path);
       assert.ok(!couldObject || isSuccessor, `another site has deleted ${path}`);
       this.#writers.delete(path);
