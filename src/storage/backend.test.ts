@@ -394,6 +394,24 @@ test("a small batch is deferred beyond the batch interval, but a large batch is 
   );
 });
 
+test("a membership change is committed within the batch interval, and ends a deferral", () => {
+  for (const isDeferring of [false, true]) {
+    const h = new Harness(1, { smallBatchIntervalMs: 5000 });
+    h.putRecord(100, 0, "a");
+    h.commit();
+    if (isDeferring) {
+      h.putRecord(101, 0, "a");
+      h.backend.setApplied(1, 1);
+      h.world.runFor(200);
+      assert.equal(h.backend.durableAppliedIndex, 0);
+    }
+    h.backend.setConfState(bytes("{}"));
+    h.backend.setApplied(2, 1);
+    h.world.runFor(150);
+    assert.equal(h.backend.durableAppliedIndex, 2);
+  }
+});
+
 test("the file length does not oscillate as the database grows", () => {
   const h = new Harness();
   let truncations = 0;

@@ -211,7 +211,7 @@ export class CommitQueue {
   writableBatch(): Batch {
     assert(this.#state === "open" || this.#state === "failed", "change of a closed backend");
     if (this.#deferral !== undefined) {
-      if (this.#openBatch.isSmall) this.#deferral.changedAtMs = this.#clock.monotonicMs();
+      if (this.#openBatch.isDeferrable) this.#deferral.changedAtMs = this.#clock.monotonicMs();
       else this.#stopTimer();
     }
     if (this.#timer === undefined && !this.#isCutPending) {
@@ -227,7 +227,7 @@ export class CommitQueue {
     const deferral = this.#deferral ?? { untilMs, changedAtMs: nowMs };
     const waitMs = Math.min(deferral.untilMs, deferral.changedAtMs + MAX_DEFERRED_IDLE_MS) - nowMs;
     const isDeferred =
-      waitMs >= 1 && this.#openBatch.isSmall && this.#lastRevision >= DEFERRAL_MIN_REVISION;
+      waitMs >= 1 && this.#openBatch.isDeferrable && this.#lastRevision >= DEFERRAL_MIN_REVISION;
     this.#deferral = isDeferred ? deferral : undefined;
     if (isDeferred) this.#timer = this.#clock.after(waitMs, this.#cutOrDefer);
     else this.#cut();
@@ -257,8 +257,8 @@ export class CommitQueue {
     this.#openBatch.hasApplied = true;
     const isCutDue = this.#hasPartialEntry && this.#isCutPending;
     this.#hasPartialEntry = false;
-    // Recheck whether the batch is still small, because the last call to `writableBatch` checked
-    // its size before the caller added the change.
+    // Recheck whether the batch can still wait, because the last call to `writableBatch` checked
+    // it before the caller added the change.
     if (this.#deferral !== undefined) this.writableBatch();
     if (isCutDue || this.#isFull()) this.#cut();
   }
