@@ -18,6 +18,10 @@ const RECOVERY_MS = 30_000;
 const SILENCE_MS = 2_000;
 /** Writes that were lost with the old leader return an error 0.6 s after the election. */
 const AFTER_ELECTION_MS = 750;
+/** One step of these workloads is several calls in a row. */
+const CHAINED_WORKLOADS = new Set(["lock", "lead", "observe", "transaction"]);
+/** Limits the allowance for such a step, so that slow calls cannot hide a slow failover. */
+const MAX_STEP_MS = 1_000;
 
 describe("watches, mirrors, locks, elections, reads and writes recover", () => {
   let fixture: OutageFixture;
@@ -55,11 +59,12 @@ for (const outage of IS_FULL ? OUTAGES : []) {
     const fixture = await OutageFixture.start(DEFAULT_TIMEOUT_FLAGS);
     context.after(() => fixture.close());
     const { client, workloads } = fixture;
-    // After the failover, a workload still has to finish its step, which for a lock is several
-    // calls in a row. Measure how long that takes on this host.
+    // After the failover, a chain of calls still has to finish. Measure how long one takes here.
     for (const workload of workloads) workload.reset();
     await sleep(BASELINE_MS);
-    const stepsMs = workloads.map(({ silentMs }) => silentMs);
+    const stepsMs = workloads.map(({ name, silentMs }) =>
+      CHAINED_WORKLOADS.has(name) ? Math.min(silentMs, MAX_STEP_MS) : 0,
+    );
     for (const workload of workloads) workload.reset();
     let reportedMs = Number.POSITIVE_INFINITY;
     const startMs = performance.now();
