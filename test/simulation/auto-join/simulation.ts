@@ -35,8 +35,6 @@ const REPLAYING_MACHINE = 201n;
 
 export class JoinSimulation {
   readonly cluster: TestCluster;
-  /** The number of wiped hosts that have become voters again. */
-  replacementCount = 0;
   readonly #random: SimRandom;
   readonly #founders: readonly Host[];
   readonly #keepsMajority: boolean;
@@ -284,7 +282,7 @@ export class JoinSimulation {
       this.#promotionIndexes.set(id, index);
       if (voters.some(({ member }) => member!.backend.durableAppliedIndex < index)) continue;
       this.#intact.add(host);
-      if (this.#wiped.delete(host)) this.replacementCount++;
+      this.#wiped.delete(host);
     }
   }
 
