@@ -34,14 +34,21 @@ const RECIPIENTS = [[], ["age1qqqqaaaaaaaa"], ["age1qqqqcccccccc"]];
 type Images = ReturnType<SimDisk["image"]>[];
 type Keys = Map<string, string>;
 
+/** What has happened on a set of disks. It follows them into a clone or a snapshot. */
+interface History {
+  /** The keys at each revision. */
+  readonly states: Map<number, Keys>;
+  /** The files that were stored in the bucket. */
+  readonly storedPaths: Set<string>;
+}
+
+const emptyHistory = (): History => ({ states: new Map([[1, new Map()]]), storedPaths: new Set() });
+
 class Site {
   readonly cluster: TestCluster;
   readonly members: number[];
   backup: BackupOptions;
-  /** The keys at each revision of its current history. */
-  states = new Map<number, Keys>([[1, new Map()]]);
-  /** The files that were stored in its current history. A clone inherits them. */
-  storedPaths = new Set<string>();
+  history = emptyHistory();
   /** Infinity while it is stopped. */
   startedMs = Infinity;
 
@@ -82,7 +89,7 @@ class Site {
     const leader = this.cluster.leader!;
     this.cluster.put(leader, key, value);
     assert.ok(this.cluster.awaitResponses());
-    this.states.set(leader.mvcc.currentRevision, keysOf(leader.state));
+    this.history.states.set(leader.mvcc.currentRevision, keysOf(leader.state));
   }
 
   requestBackup(): void {
@@ -118,14 +125,15 @@ class Fleet {
       if (this.bucket.files.has(path)) continue;
       const couldObject = writer !== site && writer.startedMs < this.nowMs - 2 * CHECK_MS;
       // A clone takes over the history that the writer has lost in a wipe or a revert.
-      const isSuccessor = site.storedPaths.has(path) && !writer.storedPaths.has(path);
+      const isSuccessor =
+        site.history.storedPaths.has(path) && !writer.history.storedPaths.has(path);
       assert.ok(!couldObject || isSuccessor, `another site has deleted ${path}`);
       this.#writers.delete(path);
     }
     for (const path of this.bucket.files.keys()) {
       if (this.#writers.has(path)) continue;
       this.#writers.set(path, site);
-      site.storedPaths.add(path);
+      site.history.storedPaths.add(path);
     }
   }
 
@@ -143,8 +151,7 @@ class Fleet {
     const site = new Site(seed, original.members.length, original.backup, this.bucket.files);
     site.cluster.world.runFor(this.nowMs);
     site.mount(original.images());
-    site.states = new Map(original.states);
-    site.storedPaths = new Set(original.storedPaths);
+    site.history = structuredClone(original.history);
     this.sites.push(site);
     return site;
   }
@@ -188,7 +195,7 @@ class Fleet {
         ])) {
           assert.deepEqual(
             await this.restore(timeline, revision, key),
-            site.states.get(revision),
+            site.history.states.get(revision),
             context,
           );
         }
@@ -204,7 +211,7 @@ async function checkHistory(seed: number): Promise<void> {
   const size = seed % 4 === 0 ? 3 : 1;
   const fleet = new Fleet(seed, size, { ...BACKUP, isContinuous: seed % 3 > 0 });
   const pastStates: [number, Keys][] = [];
-  const snapshots = new Map<Site, { images: Images } & Pick<Site, "states" | "storedPaths">>();
+  const snapshots = new Map<Site, { images: Images; history: History }>();
   const restart = (site: Site, change: () => void): void => {
     site.stop();
     change();
@@ -220,21 +227,12 @@ async function checkHistory(seed: number): Promise<void> {
     (site) => site.stop(),
     (site) => restart(site, () => site.mount(site.images())),
     (site) =>
-      void snapshots.set(site, {
-        images: site.images(),
-        states: new Map(site.states),
-        storedPaths: new Set(site.storedPaths),
-      }),
+      void snapshots.set(site, { images: site.images(), history: structuredClone(site.history) }),
     (site) => {
-      const {
-        images = [],
-        states = new Map([[1, new Map()]]),
-        storedPaths = new Set<string>(),
-      } = snapshots.get(site) ?? {};
+      const { images = [], history = emptyHistory() } = snapshots.get(site) ?? {};
       snapshots.delete(site);
       restart(site, () => site.mount(images));
-      site.states = states;
-      site.storedPaths = storedPaths;
+      site.history = history;
     },
     (site) =>
       restart(
@@ -251,7 +249,7 @@ async function checkHistory(seed: number): Promise<void> {
       const writer = random.pick(fleet.sites);
       if (!writer.isRunning) continue;
       fleet.act(writer, () => writer.put(`key${random.below(3)}`, `${step}-${count}`));
-      pastStates.push(...writer.states);
+      pastStates.push(...writer.history.states);
     }
     if (!random.oneIn(3)) continue;
     fleet.runFor(SETTLE_MS);
@@ -331,7 +329,7 @@ test("segments that two writers have stored side by side are not restored", asyn
   const timelines = await readCatalog(fleet.bucket);
   assert.throws(() => selectTimeline(timelines, undefined, { revision: 4 }), /two copies/);
   await assert.rejects(fleet.restore(timelines[0]!, 3), /last recoverable point is revision 2/);
-  assert.deepEqual(await fleet.restore(timelines[0]!, undefined), original.states.get(2));
+  assert.deepEqual(await fleet.restore(timelines[0]!, undefined), original.history.states.get(2));
 });
 
 for (const [discarded, isContinuous, skewMs] of [
