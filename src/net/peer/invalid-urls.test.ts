@@ -2,7 +2,7 @@
 // accept more. The transport must keep running with any of them.
 
 import assert from "node:assert/strict";
-import { after, test } from "node:test";
+import { afterEach, test } from "node:test";
 import {
   closeNodes,
   type NodeOptions,
@@ -28,7 +28,7 @@ const UNUSABLE: readonly (readonly string[])[] = [
   ["unix:", "unix:///does/not/exist"],
 ];
 
-after(closeNodes);
+afterEach(closeNodes);
 
 test("a peer with unusable URLs is not reached, and other peers are not affected", async () => {
   const log = new RecordingLog();

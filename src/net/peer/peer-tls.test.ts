@@ -5,7 +5,7 @@ import { X509Certificate } from "node:crypto";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { after, afterEach, test } from "node:test";
 import { revocationList } from "../../../test/support/net/authority.ts";
 import { mockDns } from "../../../test/support/net/name-server.ts";
 import {
@@ -34,10 +34,9 @@ const RESEND_MS = 20;
 
 const directory = mkdtempSync(join(tmpdir(), "peer-tls-"));
 let fileCount = 0;
-after(() => {
-  closeNodes();
-  rmSync(directory, { recursive: true, force: true });
-});
+// Nodes that reject each other keep redialing, and their handshakes would delay the later tests.
+afterEach(closeNodes);
+after(() => rmSync(directory, { recursive: true, force: true }));
 
 interface Identity {
   readonly certFile: string;

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { type AddressInfo, createServer, type Socket } from "node:net";
-import { after, test } from "node:test";
+import { afterEach, test } from "node:test";
 import {
   closeNodes,
   introduce,
@@ -28,7 +28,7 @@ import { writeLength } from "./stream-codecs.ts";
 const A = 0xan;
 const B = 0xbn;
 
-after(closeNodes);
+afterEach(closeNodes);
 
 function snapshot(from: bigint, to: bigint): Message {
   const metadata = {

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { type AddressInfo, connect, createServer, type Server, Socket } from "node:net";
-import { after, test } from "node:test";
+import { after, afterEach, test } from "node:test";
 import {
   closeNodes,
   introduce,
@@ -20,8 +20,8 @@ const B = 0xbn;
 
 const servers: Server[] = [];
 
+afterEach(closeNodes);
 after(() => {
-  closeNodes();
   for (const server of servers) server.close();
 });
 

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { createServer } from "node:http";
 import { type AddressInfo, connect } from "node:net";
-import { after, test } from "node:test";
+import { afterEach, test } from "node:test";
 import {
   closeNodes,
   introduce,
@@ -25,7 +25,7 @@ async function pair(options: NodeOptions = {}): Promise<[Node, Node]> {
   return [a, b];
 }
 
-after(closeNodes);
+afterEach(closeNodes);
 
 function message(type: number, from: Node, to: Node, fields: Partial<Message> = {}): Message {
   const ids = { type: type as Message["type"], from: from.id, to: to.id };
